@@ -15,7 +15,8 @@ use ringd_storage::io::fallback;
 use crate::config::commands::{self, ProxyCommand};
 use crate::config::file::FILE_BYTES_MAX;
 use crate::config::log::LogFormat;
-use crate::config::{Config, ConfigError, ETCD_LEVEL, StartupNotice, version_text};
+use crate::config::server::Config;
+use crate::config::{ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use crate::logging;
 use crate::shell::auth::tokens::Tokens;
 use crate::shell::boot::other_process::OtherProcess;
@@ -42,7 +43,7 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return exit_with(&error),
     };
-    if let Some(pid) = config.given("check-process") {
+    if let Some(pid) = &config.check_process {
         return check_process(pid).unwrap_or_else(|error| exit_with(&error));
     }
     if config.check_only {

@@ -7,7 +7,7 @@ pub enum StartupNotice {
     Warn(String),
 }
 
-/// The reason why there is no `Config`. The texts from [`super::Config::parse`] end with a line break.
+/// The reason why there is no `Config`. The texts from [`super::server::Config::parse`] end with a line break.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The output of `--help`, `--version` and similar flags, which isn't an error. It goes to stdout, and the exit code is 0.

@@ -16,7 +16,7 @@ use super::{file, go_flags};
 pub(super) struct SettingValues {
     set: BTreeMap<&'static str, Setting>,
     pub(super) notices: Vec<StartupNotice>,
-    /// See [`super::Config::flaws`].
+    /// See [`super::server::Config::flaws`].
     pub(super) flaws: Vec<String>,
 }
 

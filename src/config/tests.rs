@@ -1,11 +1,14 @@
 //! Checks flags, variables and errors. Unless they are about settings or checks that etcd 3.4 doesn't have, the expected
 //! results are those of etcd 3.4.23.
 
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use super::flags::{FLAGS, FlagGroup, FlagKind, FlagStatus};
 use super::joining::{Fallback, ProxyMode};
+use super::server::Config;
 use super::url::ListenAddress;
+use super::v3::AutoCompaction;
 use super::*;
 
 fn parse(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
@@ -910,7 +913,7 @@ fn from_file(text: &str) -> Config {
 fn the_variable_for_the_takeover_applies_beside_a_configuration_file() {
     let variables = [("RINGD_TAKEOVER".into(), "manual".into())];
     let config = Config::parse(["--config-file=f.yml".into()], variables, |_| Ok("name: a\n".to_owned())).unwrap();
-    assert!(config.is_takeover_manual() && !from_file("name: a\n").is_takeover_manual());
+    assert!(config.is_takeover_manual && !from_file("name: a\n").is_takeover_manual);
 }
 
 #[test]

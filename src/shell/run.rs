@@ -53,10 +53,11 @@ use super::peers::streams::PeerStreams;
 use super::root_password;
 use super::searches::HistoryFiles;
 use super::{peers, proxy};
+use crate::config::Timeouts;
 use crate::config::container::{PROXY_HAS_NO_USERS, RootPassword};
+use crate::config::server::Config;
 use crate::config::tls::TlsSettings;
 use crate::config::url::Url;
-use crate::config::{Config, Timeouts};
 use crate::core::disk::log_manager::LogManager;
 use crate::core::disk::retention::KeepPolicy;
 use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
@@ -223,7 +224,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
     node.set_takeover_policy(TakeoverPolicy {
-        is_manual: config.is_takeover_manual(),
+        is_manual: config.is_takeover_manual,
         quota_bytes: memory.ceilings.quota,
         serves_v2: config.access.has_v2 == Some(true),
         is_way_back_open: trial.is_some(),

@@ -10,7 +10,7 @@ use ringd_storage::payload::FormatLevel;
 
 use super::etcd::join::EtcdCluster;
 use crate::api::peer_members;
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::membership::{self, BOOTSTRAP_TERM, Member};
 use crate::shell::net::tls::files::TlsContext;

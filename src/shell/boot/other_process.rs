@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, Stat, stat, statat};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::shell::host::messages::why;
 
 /// A running member.

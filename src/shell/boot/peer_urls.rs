@@ -7,8 +7,9 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 
+use crate::config::ClusterState;
+use crate::config::server::Config;
 use crate::config::url::{self, Url};
-use crate::config::{ClusterState, Config};
 use crate::core::cluster::membership::Member;
 use crate::shell::host::{clock, supervisor};
 use crate::shell::net::resolve;

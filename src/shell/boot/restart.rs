@@ -11,7 +11,7 @@ use ringd_storage::log::remedy::quoted;
 
 use super::StartError;
 use super::identity::{ClusterFacts, ask};
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::logged_members::LoggedMembers;
 use crate::core::cluster::membership::Member;

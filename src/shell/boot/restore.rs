@@ -16,7 +16,8 @@ use ringd_storage::log::recover::Recovered;
 
 use super::StartError;
 use super::identity;
-use crate::config::{ClusterState, Config};
+use crate::config::ClusterState;
+use crate::config::server::Config;
 use crate::shell::host::clock;
 
 /// An open snapshot or database file of etcd that is to be restored.

@@ -12,9 +12,10 @@ use ringd_storage::etcd::exchange;
 
 use super::{StartError, discovery, discovery_v3, etcd, identity, peer_urls, restore, srv};
 use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError};
+use crate::config::ClusterState;
 use crate::config::joining::{Joining, ProxyMode};
+use crate::config::server::Config;
 use crate::config::url::{self, Url};
-use crate::config::{ClusterState, Config};
 
 #[derive(Debug)]
 pub enum ProcessRole {

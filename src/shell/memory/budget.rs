@@ -6,7 +6,8 @@
 use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::io::fallback;
 
-use crate::config::{Ceilings, Config};
+use crate::config::Ceilings;
+use crate::config::server::Config;
 use crate::shell::host::memory;
 use crate::shell::memory::size::MemorySize;
 

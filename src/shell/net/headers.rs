@@ -15,8 +15,9 @@ use std::net::IpAddr;
 
 use ringd_storage::ids::UnixNanos;
 
+use crate::config::Cors;
+use crate::config::server::Config;
 use crate::config::url::split_host_port;
-use crate::config::{Config, Cors};
 use crate::shell::host::messages::LogLimit;
 use crate::wire::http_request::RequestHead;
 use crate::wire::http_response::{HttpDate, cors_block, http_date};

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::stream::Stream;
 use super::transfer;
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::config::url::{self, ListenAddress};
 use crate::shell::host::messages;
 use crate::shell::host::random::random_bytes;

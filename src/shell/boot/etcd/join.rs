@@ -7,7 +7,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use super::refusals;
 use super::survey::Survey;
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::shell::boot::identity::{ClusterFacts, FirstStart, ask};
 use crate::shell::boot::{StartError, bootstrap};

@@ -20,7 +20,7 @@ use ringd_storage::etcd::schema::{bucket, name};
 use ringd_storage::io::fs::FsFile;
 use ringd_storage::payload::origin::EtcdVersion;
 
-use crate::config::Config;
+use crate::config::server::Config;
 
 /// Whether the data directory belongs to etcd, as it also does during a trial.
 #[must_use]

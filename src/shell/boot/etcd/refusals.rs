@@ -7,7 +7,7 @@ use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::payload::origin::EtcdVersion;
 
 use super::survey::Survey;
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::core::etcd::checks::{Check, Facts, Finding, Need};
 use crate::shell::boot::StartError;
 use crate::shell::memory::size::MemorySize;
@@ -18,7 +18,7 @@ pub const UNDECIDED: [EtcdVersion; 2] = [EtcdVersion { major: 0, minor: 0 }, Etc
 
 /// Whether this member takes over at its start, if the checks pass.
 pub fn takes_over(config: &Config, survey: &Survey) -> bool {
-    config.force_new_cluster || survey.is_alone() && !config.is_takeover_manual()
+    config.force_new_cluster || survey.is_alone() && !config.is_takeover_manual
 }
 
 /// The facts for the checks, except for the earlier comparisons. `release` is the lowest one among the running etcd members.
@@ -61,7 +61,7 @@ pub fn of_directory(config: &Config, survey: &Survey) -> Vec<String> {
              so that its database contains this entry"
         ));
     }
-    if config.is_takeover_manual() && is_trial && survey.is_only_voter() && UNDECIDED.contains(&survey.version) {
+    if config.is_takeover_manual && is_trial && survey.is_only_voter() && UNDECIDED.contains(&survey.version) {
         let text = "etcd hasn't set the version of the cluster, which a trial needs: start etcd once, and write a key";
         reasons.push(text.to_owned());
     }
@@ -90,7 +90,7 @@ pub fn of_cluster(version: EtcdVersion, is_downgrading: bool) -> Vec<String> {
 pub fn of_settings(config: &Config, is_trial: bool) -> Vec<String> {
     let reasons = [
         (
-            config.force_new_cluster && config.is_takeover_manual(),
+            config.force_new_cluster && config.is_takeover_manual,
             "--force-new-cluster closes the way back, against --ringd-takeover manual: give the flag to etcd first, or remove \
              that setting",
         ),

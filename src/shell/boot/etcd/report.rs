@@ -13,7 +13,7 @@ use super::estimate::{measure_space, mib};
 use super::progress::Progress;
 use super::survey::Survey;
 use super::{refusals, releases};
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::config::tls::TlsSettings;
 use crate::core::etcd::checks::{Facts, Need, Weight};
 use crate::shell::boot::{StartError, role};
@@ -101,7 +101,7 @@ fn describe(
     };
     let start = match takes_over {
         true => "takes over at once as the only voter: the way back closes, and etcd's files are kept in member.etcd",
-        false if config.is_takeover_manual() => "begins a trial: the way back stays open until `ringctl takeover`",
+        false if config.is_takeover_manual => "begins a trial: the way back stays open until `ringctl takeover`",
         false => {
             "begins a trial: the way back stays open until all members run ringd, unless the takeover has happened"
         }

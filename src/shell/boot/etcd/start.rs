@@ -19,7 +19,7 @@ use super::estimate::{DataSize, measure_space, mib};
 use super::releases::{self, Releases};
 use super::survey::Survey;
 use super::{copy, join, progress, refusals};
-use crate::config::Config;
+use crate::config::server::Config;
 use crate::core::cluster::bootstrap::append_alone;
 use crate::core::input::Input;
 use crate::core::node::Node;
@@ -228,7 +228,7 @@ async fn enter_stage(
             config.data_dir.display()
         ),
     }
-    if config.is_takeover_manual() {
+    if config.is_takeover_manual {
         tracing::info!("the trial lasts until `ringctl takeover`, because of --ringd-takeover manual");
     }
     Ok(Some(files))

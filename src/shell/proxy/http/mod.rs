@@ -23,8 +23,8 @@ use ringd_storage::dir::private;
 
 use crate::api::peer_members;
 use crate::api::v2::proxy::{self, CLUSTER_FILE_BYTES_MAX};
-use crate::config::Config;
 use crate::config::joining::ProxyMode;
+use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::membership::Member;
 use crate::metrics::ProxyMetrics;
