@@ -17,6 +17,7 @@ pub mod flags;
 mod go_flags;
 pub mod joining;
 pub mod log;
+pub(crate) mod name;
 mod page;
 pub(crate) mod server;
 mod settings;
@@ -28,26 +29,21 @@ pub mod url;
 pub mod v3;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use access::AccessSettings;
-use comparison::ComparisonSettings;
 pub use compat::Config;
-use container::{ContainerSettings, RootPassword};
 pub use error::{ConfigError, StartupNotice};
 use error::{invalid, usage};
-use flags::Setting;
-use joining::{Joining, ProxyMode, ProxySettings};
+use joining::{Joining, ProxyMode};
 pub use log::LogLevel;
 use log::{LogFormat, LogOutput, LogRotation, LogSettings};
+use name::{FlagName, choice, flag};
 use settings::SettingValues;
 use tls::TlsSettings;
 use url::{ListenAddress, Url};
 pub use v3::V3Limits;
-use v3::{AutoCompaction, TokenSettings};
 
 use crate::wire::http_request::Limits;
 
@@ -175,7 +171,7 @@ fn require_certificate(urls: &[Url], settings: &TlsSettings) -> Result<(), Confi
 
 impl SettingValues {
     fn etcd_version(&self) -> Result<String, ConfigError> {
-        let version = self.text("ringd-etcd-version");
+        let version = self.text(flag!("ringd-etcd-version"));
         // Clients reject signs and leading zeros.
         let is_number = |text: &str| text.parse::<u32>().is_ok_and(|number| number.to_string() == text);
         if version.split('.').count() == 3 && version.split('.').all(is_number) {
@@ -186,34 +182,34 @@ impl SettingValues {
 
     /// Checks the settings in the order of etcd's `Validate`, and then ringd's own rules.
     fn build(mut self, host_name: &str) -> Result<server::Config, ConfigError> {
-        let (listen_peer_urls, listen_peer_addresses) = self.addresses("listen-peer-urls")?;
-        let (mut listen_client_urls, mut listen_client_addresses) = self.addresses("listen-client-urls")?;
-        let (http_urls, http_addresses) = self.addresses("listen-client-http-urls")?;
+        let (listen_peer_urls, listen_peer_addresses) = self.addresses(flag!("listen-peer-urls"))?;
+        let (mut listen_client_urls, mut listen_client_addresses) = self.addresses(flag!("listen-client-urls"))?;
+        let (http_urls, http_addresses) = self.addresses(flag!("listen-client-http-urls"))?;
         listen_client_urls.extend(http_urls);
         for address in http_addresses {
             if !listen_client_addresses.contains(&address) {
                 listen_client_addresses.push(address);
             }
         }
-        let (listen_metrics_urls, listen_metrics_addresses) = self.addresses("listen-metrics-urls")?;
+        let (listen_metrics_urls, listen_metrics_addresses) = self.addresses(flag!("listen-metrics-urls"))?;
 
         let initial_advertise_peer_urls = self.advertised_peer_urls()?;
-        let mut advertise_client_urls = self.advertised("advertise-client-urls")?;
+        let mut advertise_client_urls = self.advertised(flag!("advertise-client-urls"))?;
 
         let joining = self.joining()?;
         let (heartbeat_interval, election_timeout) = self.timing()?;
         let proxy = self.proxy();
         // A proxy doesn't advertise URLs.
         let may_be_proxy = proxy.mode != ProxyMode::Off || joining.may_fall_back();
-        if self.is_set("listen-client-urls") && !self.is_set("advertise-client-urls") && !may_be_proxy {
+        if self.is_set(flag!("listen-client-urls")) && !self.is_set(flag!("advertise-client-urls")) && !may_be_proxy {
             advertise_client_urls = self.implied_client_urls(host_name)?;
         }
 
-        if self.text("name").is_empty() {
+        if self.text(flag!("name")).is_empty() {
             return Err(invalid("--name must not be empty"));
         }
-        let name = self.text("name").to_owned();
-        let data_dir = match self.text("data-dir") {
+        let name = self.text(flag!("name")).to_owned();
+        let data_dir = match self.text(flag!("data-dir")) {
             "" => {
                 let text = format!("no data-dir provided, using default data-dir ./{name}.etcd");
                 self.notices.push(StartupNotice::Warn(text));
@@ -223,78 +219,84 @@ impl SettingValues {
         };
         let initial_cluster = self.initial_cluster(&name, &initial_advertise_peer_urls)?;
 
-        let request_bytes_max = self.nonzero("max-request-bytes");
-        let request_bytes_max = self.limit_request("max-request-bytes", request_bytes_max);
+        let request_bytes_max = self.nonzero(flag!("max-request-bytes"));
+        let request_bytes_max = self.limit_request(flag!("max-request-bytes"), request_bytes_max);
         let limits = self.limits(request_bytes_max)?;
 
         let log = self.log()?;
 
-        let client_tls = self.tls("", &data_dir, "client", &listen_client_urls)?;
-        let peer_tls = self.tls("peer-", &data_dir, "peer", &listen_peer_urls)?;
+        let client_tls = self.tls(&data_dir, "client", &listen_client_urls)?;
+        let peer_tls = self.tls(&data_dir, "peer", &listen_peer_urls)?;
         require_certificate(&listen_metrics_urls, &client_tls)?;
 
         Ok(server::Config {
             data_dir,
             client_tls,
             peer_tls,
-            peer_secret_file: self.path("ringd-peer-secret-file"),
-            wal_dir: self.path("wal-dir"),
+            peer_secret_file: self.path(flag!("ringd-peer-secret-file")),
+            wal_dir: self.path(flag!("wal-dir")),
             listen_client_urls,
             listen_client_addresses,
             listen_peer_urls,
             listen_peer_addresses,
             listen_metrics_urls,
             listen_metrics_addresses,
-            metrics_extensive: self.text("metrics") == "extensive",
-            pprof: self.bool("enable-pprof"),
-            reuse_port: self.bool("socket-reuse-port"),
+            metrics_extensive: self.text(flag!("metrics")) == "extensive",
+            pprof: self.bool(flag!("enable-pprof")),
+            reuse_port: self.bool(flag!("socket-reuse-port")),
             advertise_client_urls,
             initial_advertise_peer_urls,
             initial_cluster,
-            initial_cluster_state: match self.text("initial-cluster-state") {
-                "existing" => ClusterState::Existing,
-                "auto" => ClusterState::Auto,
-                _ => ClusterState::New,
+            initial_cluster_state: if self.has(choice!("initial-cluster-state", "existing")) {
+                ClusterState::Existing
+            } else if self.has(choice!("initial-cluster-state", "auto")) {
+                ClusterState::Auto
+            } else {
+                ClusterState::New
             },
-            restore_from: self.path("ringd-restore-from"),
+            restore_from: self.path(flag!("ringd-restore-from")),
             // Members that use the same discovery URL or token belong to the same cluster.
             initial_cluster_token: match &joining {
                 Joining { discovery: Some(url), .. } => url.text.clone(),
                 Joining { v3_discovery: Some(service), .. } => service.token.clone(),
-                _ => self.text("initial-cluster-token").to_owned(),
+                _ => self.text(flag!("initial-cluster-token")).to_owned(),
             },
             joining,
             proxy,
-            force_new_cluster: self.bool("force-new-cluster"),
-            skip_unreadable_entries: self.bool("ringd-skip-unreadable-entries"),
-            allow_old_etcd: self.bool("ringd-allow-old-etcd"),
-            is_takeover_manual: self.text("ringd-takeover") == "manual",
+            force_new_cluster: self.bool(flag!("force-new-cluster")),
+            skip_unreadable_entries: self.bool(flag!("ringd-skip-unreadable-entries")),
+            allow_old_etcd: self.bool(flag!("ringd-allow-old-etcd")),
+            is_takeover_manual: self.has(choice!("ringd-takeover", "manual")),
             comparison: self.comparison(),
-            strict_reconfig_check: self.bool("strict-reconfig-check"),
-            learners_max: self.uint("max-learners"),
+            strict_reconfig_check: self.bool(flag!("strict-reconfig-check")),
+            learners_max: self.uint(flag!("max-learners")),
             // 0 means the default, as in etcd.
-            snapshot_count: Some(self.uint("snapshot-count")).filter(|&count| count > 0).unwrap_or(100_000),
-            catch_up_entries: Some(self.uint("snapshot-catchup-entries")).filter(|&count| count > 0).unwrap_or(5000),
+            snapshot_count: Some(self.uint(flag!("snapshot-count"))).filter(|&count| count > 0).unwrap_or(100_000),
+            catch_up_entries: Some(self.uint(flag!("snapshot-catchup-entries")))
+                .filter(|&count| count > 0)
+                .unwrap_or(5000),
             history_retention: self.history_retention()?,
-            max_snapshots: Some(self.uint("max-snapshots")).filter(|&count| count > 0),
+            max_snapshots: Some(self.uint(flag!("max-snapshots"))).filter(|&count| count > 0),
             heartbeat_interval,
             election_timeout,
             access: self.access(),
-            strict_permissions: self.bool("ringd-strict-permissions"),
-            archive_dir: self.path("ringd-archive-dir"),
+            strict_permissions: self.bool(flag!("ringd-strict-permissions")),
+            archive_dir: self.path(flag!("ringd-archive-dir")),
             archive_retention: self.archive_retention()?,
-            log_clients: match self.text("ringd-log-clients") {
-                "user" => LogClients::User,
-                "none" => LogClients::None,
-                _ => LogClients::All,
+            log_clients: if self.has(choice!("ringd-log-clients", "user")) {
+                LogClients::User
+            } else if self.has(choice!("ringd-log-clients", "none")) {
+                LogClients::None
+            } else {
+                LogClients::All
             },
             etcd_version: self.etcd_version()?,
             root_password: None,
             log,
             cors: self.cors()?,
             hosts: self.hosts(),
-            has_console: self.bool("ringd-ui"),
-            connections_max: self.at_least("ringd-connections-max", 1)?,
+            has_console: self.bool(flag!("ringd-ui")),
+            connections_max: self.at_least(flag!("ringd-connections-max"), 1)?,
             limits,
             v3_limits: self.v3_limits(request_bytes_max),
             auto_compaction: self.auto_compaction()?,
@@ -303,24 +305,24 @@ impl SettingValues {
             memory: self.memory()?,
             ceilings: Ceilings {
                 quota: self.quota(),
-                writes_pending: self.at_least("ringd-writes-pending-bytes", 1)?,
-                bodies: self.at_least("ringd-bodies-bytes", 1)?,
-                log: self.at_least("ringd-log-bytes", 1)?,
-                answers: self.at_least("ringd-answers-bytes", 1)?,
+                writes_pending: self.at_least(flag!("ringd-writes-pending-bytes"), 1)?,
+                bodies: self.at_least(flag!("ringd-bodies-bytes"), 1)?,
+                log: self.at_least(flag!("ringd-log-bytes"), 1)?,
+                answers: self.at_least(flag!("ringd-answers-bytes"), 1)?,
             },
             timeouts: Timeouts {
-                idle: self.seconds("ringd-idle-timeout")?,
-                head: self.seconds("ringd-header-timeout")?,
-                body: self.seconds("ringd-body-timeout")?,
-                write: self.seconds("ringd-write-timeout")?,
+                idle: self.seconds(flag!("ringd-idle-timeout"))?,
+                head: self.seconds(flag!("ringd-header-timeout"))?,
+                body: self.seconds(flag!("ringd-body-timeout"))?,
+                write: self.seconds(flag!("ringd-write-timeout"))?,
             },
-            history_events: usize::try_from(self.at_least("ringd-history-events", 1)?).unwrap_or(usize::MAX),
-            history_bytes: usize::try_from(self.uint("ringd-history-bytes")).unwrap_or(usize::MAX),
-            spin_before_park: Duration::from_micros(self.uint("ringd-spin-before-park-us")),
-            ring: RingKind::ALL.into_iter().find(|kind| kind.name() == self.text("ringd-ring")),
+            history_events: usize::try_from(self.at_least(flag!("ringd-history-events"), 1)?).unwrap_or(usize::MAX),
+            history_bytes: usize::try_from(self.uint(flag!("ringd-history-bytes"))).unwrap_or(usize::MAX),
+            spin_before_park: Duration::from_micros(self.uint(flag!("ringd-spin-before-park-us"))),
+            ring: RingKind::ALL.into_iter().find(|kind| kind.name() == self.text(flag!("ringd-ring"))),
             settings: self.settings(),
-            check_only: self.bool("check-config") || self.is_set("check-process"),
-            check_process: self.is_set("check-process").then(|| self.text("check-process").to_owned()),
+            check_only: self.bool(flag!("check-config")) || self.is_set(flag!("check-process")),
+            check_process: self.is_set(flag!("check-process")).then(|| self.text(flag!("check-process")).to_owned()),
             notices: self.notices,
             flaws: self.flaws,
             name,
@@ -328,7 +330,7 @@ impl SettingValues {
     }
 
     fn archive_retention(&self) -> Result<Option<Duration>, ConfigError> {
-        let retention = Some(self.duration("ringd-archive-retention")).filter(|time| !time.is_zero());
+        let retention = Some(self.duration(flag!("ringd-archive-retention"))).filter(|time| !time.is_zero());
         // A number without a unit means nanoseconds, and would remove nearly the whole archive.
         if retention.is_some_and(|time| time < Duration::from_secs(1)) {
             return Err(invalid(
@@ -339,7 +341,7 @@ impl SettingValues {
     }
 
     /// The URLs of a flag, and their addresses without duplicates.
-    fn addresses(&self, name: &str) -> Result<(Vec<Url>, Vec<ListenAddress>), ConfigError> {
+    fn addresses(&self, name: FlagName) -> Result<(Vec<Url>, Vec<ListenAddress>), ConfigError> {
         let urls = self.urls(name);
         let mut addresses = Vec::with_capacity(urls.len());
         for url in &urls {
@@ -352,7 +354,7 @@ impl SettingValues {
     }
 
     fn history_retention(&self) -> Result<Duration, ConfigError> {
-        let time = self.duration("ringd-history-retention");
+        let time = self.duration(flag!("ringd-history-retention"));
         // A number without a unit means nanoseconds, and would remove the history.
         if !time.is_zero() && time < Duration::from_secs(1) {
             return Err(invalid(
@@ -363,8 +365,8 @@ impl SettingValues {
     }
 
     fn log(&mut self) -> Result<LogSettings, ConfigError> {
-        let mut level = match self.text("log-level") {
-            _ if self.bool("debug") => LogLevel::Debug,
+        let mut level = match self.text(flag!("log-level")) {
+            _ if self.bool(flag!("debug")) => LogLevel::Debug,
             "" => LogLevel::Info,
             name => log::parse_level(name).ok_or_else(|| {
                 usage(&format!(
@@ -374,7 +376,7 @@ impl SettingValues {
         };
 
         let mut modules = Vec::new();
-        match log::parse_packages(self.text("log-package-levels")) {
+        match log::parse_packages(self.text(flag!("log-package-levels"))) {
             Ok(packages) => {
                 level = packages.all.unwrap_or(level);
                 modules = packages.modules;
@@ -390,9 +392,9 @@ impl SettingValues {
             ))),
         }
 
-        let mut outputs = log::parse_outputs(self.text("log-outputs")).map_err(|text| invalid(&text))?;
-        match self.text("log-output") {
-            "stdout" if !self.is_set("log-outputs") => outputs = vec![LogOutput::Stdout],
+        let mut outputs = log::parse_outputs(self.text(flag!("log-outputs"))).map_err(|text| invalid(&text))?;
+        match self.text(flag!("log-output")) {
+            "stdout" if !self.is_set(flag!("log-outputs")) => outputs = vec![LogOutput::Stdout],
             "" | "default" | "stderr" | "stdout" => {}
             // etcd ignores other values without a message.
             other => self.notices.push(StartupNotice::Warn(format!(
@@ -408,7 +410,7 @@ impl SettingValues {
 
         Ok(LogSettings {
             rotation,
-            format: match (self.text("log-format"), self.text("logger")) {
+            format: match (self.text(flag!("log-format")), self.text(flag!("logger"))) {
                 ("json", _) | ("", "zap") => LogFormat::Json,
                 ("", "capnslog") => LogFormat::Capnslog,
                 _ => LogFormat::Text,
@@ -420,41 +422,42 @@ impl SettingValues {
     }
 
     fn log_rotation(&mut self) -> Result<Option<LogRotation>, ConfigError> {
-        if !self.bool("enable-log-rotation") {
+        if !self.bool(flag!("enable-log-rotation")) {
             return Ok(None);
         }
 
         let mut unknown = Vec::new();
-        let rotation = LogRotation::parse_noting(self.text("log-rotation-config-json"), &mut unknown);
+        let rotation = LogRotation::parse_noting(self.text(flag!("log-rotation-config-json")), &mut unknown);
         let warning =
             |name| StartupNotice::Warn(format!("--log-rotation-config-json: unknown field {name:?} is ignored"));
         self.notices.extend(unknown.into_iter().map(warning));
         rotation.map(Some).map_err(|error| invalid(&format!("--log-rotation-config-json: {error}")))
     }
 
-    /// The TLS settings for listeners with these URLs. `side` is `client` or `peer`, and the names of its flags start with
-    /// `prefix`.
-    fn tls(&mut self, prefix: &str, data_dir: &Path, side: &str, urls: &[Url]) -> Result<TlsSettings, ConfigError> {
-        let cert_auth = format!("{prefix}client-cert-auth");
-        let (crl, allowed) = match prefix {
-            "" => ("client-crl-file", "client-cert-allowed"),
-            _ => ("peer-crl-file", "peer-cert-allowed"),
-        };
+    /// The TLS settings for listeners with these URLs. `side` is `client` or `peer`.
+    fn tls(&mut self, data_dir: &Path, side: &str, urls: &[Url]) -> Result<TlsSettings, ConfigError> {
         let is_peer = side == "peer";
+        let of_side = |client: FlagName, peer: FlagName| if is_peer { peer } else { client };
+        let cert_auth = of_side(flag!("client-cert-auth"), flag!("peer-client-cert-auth"));
+        let trusted_ca = of_side(flag!("trusted-ca-file"), flag!("peer-trusted-ca-file"));
+        let auto = of_side(flag!("auto-tls"), flag!("peer-auto-tls"));
+        let allowed_cn = of_side(flag!("client-cert-allowed-cn"), flag!("peer-cert-allowed-cn"));
+        let allowed_hostname = of_side(flag!("client-cert-allowed-hostname"), flag!("peer-cert-allowed-hostname"));
+
         let settings = TlsSettings {
-            cert: self.path(&format!("{prefix}cert-file")),
-            key: self.path(&format!("{prefix}key-file")),
-            client_cert: self.path("peer-client-cert-file").filter(|_| is_peer),
-            client_key: self.path("peer-client-key-file").filter(|_| is_peer),
-            trusted_ca: self.path(&format!("{prefix}trusted-ca-file")),
-            crl: self.path(crl),
-            cert_auth: self.bool(&cert_auth),
-            auto: self.bool(&format!("{prefix}auto-tls")).then(|| data_dir.join("fixtures").join(side)),
-            auto_years: Some(self.uint("self-signed-cert-validity")).filter(|&years| years > 0),
-            allowed_cns: self.allowed(&format!("{allowed}-cn"))?,
-            allowed_hostnames: self.allowed(&format!("{allowed}-hostname"))?,
+            cert: self.path(of_side(flag!("cert-file"), flag!("peer-cert-file"))),
+            key: self.path(of_side(flag!("key-file"), flag!("peer-key-file"))),
+            client_cert: self.path(flag!("peer-client-cert-file")).filter(|_| is_peer),
+            client_key: self.path(flag!("peer-client-key-file")).filter(|_| is_peer),
+            trusted_ca: self.path(trusted_ca),
+            crl: self.path(of_side(flag!("client-crl-file"), flag!("peer-crl-file"))),
+            cert_auth: self.bool(cert_auth),
+            auto: self.bool(auto).then(|| data_dir.join("fixtures").join(side)),
+            auto_years: Some(self.uint(flag!("self-signed-cert-validity"))).filter(|&years| years > 0),
+            allowed_cns: self.allowed(allowed_cn)?,
+            allowed_hostnames: self.allowed(allowed_hostname)?,
             any_server: false,
-            any_address: is_peer && self.bool("peer-skip-client-san-verification"),
+            any_address: is_peer && self.bool(flag!("peer-skip-client-san-verification")),
             cipher_suites: self.cipher_suites(side)?,
             versions: self.tls_versions()?,
         };
@@ -469,8 +472,8 @@ impl SettingValues {
         let is_limited = !settings.allowed_cns.is_empty() || !settings.allowed_hostnames.is_empty();
         if is_limited && !settings.wants_certificates() {
             self.notices.push(StartupNotice::Warn(format!(
-                "--{allowed}-cn and --{allowed}-hostname have no effect, because no certificates are required: add \
-                 --{cert_auth} or --{prefix}trusted-ca-file"
+                "--{allowed_cn} and --{allowed_hostname} have no effect, because no certificates are required: add \
+                 --{cert_auth} or --{trusted_ca}"
             )));
         }
 
@@ -510,8 +513,8 @@ impl SettingValues {
     }
 
     fn timing(&self) -> Result<(Duration, Duration), ConfigError> {
-        let (heartbeat, election) = (self.uint("heartbeat-interval"), self.uint("election-timeout"));
-        for (name, value) in [("heartbeat-interval", heartbeat), ("election-timeout", election)] {
+        let (heartbeat, election) = (self.uint(flag!("heartbeat-interval")), self.uint(flag!("election-timeout")));
+        for (name, value) in [(flag!("heartbeat-interval"), heartbeat), (flag!("election-timeout"), election)] {
             if value == 0 {
                 return Err(invalid(&format!("--{name} must be >0 (set to {value}ms)")));
             }
@@ -531,15 +534,15 @@ impl SettingValues {
     }
 
     fn initial_cluster(&self, name: &str, advertised: &[Url]) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
-        if !self.is_set("initial-cluster") || self.is_discovered() {
+        if !self.is_set(flag!("initial-cluster")) || self.is_discovered() {
             return Ok(BTreeMap::from([(name.to_owned(), advertised.to_vec())]));
         }
-        joining::parse_cluster(self.text("initial-cluster"))
+        joining::parse_cluster(self.text(flag!("initial-cluster")))
             .map_err(|text| ConfigError::Invalid(format!("error setting up initial cluster: {text}")))
     }
 
     fn cors(&self) -> Result<Cors, ConfigError> {
-        let text = self.text("cors");
+        let text = self.text(flag!("cors"));
         if text.split(',').any(|origin| origin == "*") {
             return Ok(Cors::Any);
         }
@@ -554,12 +557,12 @@ impl SettingValues {
 
     /// The names of `--host-whitelist`. As in etcd, spaces are part of a name.
     fn hosts(&self) -> Option<Vec<String>> {
-        let hosts: Vec<String> = self.text("host-whitelist").split(',').map(str::to_owned).collect();
+        let hosts: Vec<String> = self.text(flag!("host-whitelist")).split(',').map(str::to_owned).collect();
         (!hosts.iter().any(|host| host == "*")).then_some(hosts)
     }
 
     fn quota(&mut self) -> u64 {
-        match self.int("quota-backend-bytes") {
+        match self.int(flag!("quota-backend-bytes")) {
             0 => QUOTA_DEFAULT_BYTES,
             bytes => u64::try_from(bytes).unwrap_or_else(|_| {
                 self.notices.push(StartupNotice::Warn("disabling backend quota".to_owned()));
@@ -569,7 +572,7 @@ impl SettingValues {
     }
 
     fn memory(&self) -> Result<Option<u64>, ConfigError> {
-        match self.text("ringd-memory") {
+        match self.text(flag!("ringd-memory")) {
             "" | "auto" => Ok(None),
             text => match ringd_input::parse_size(text).or_else(|_| text.parse()) {
                 Ok(bytes) if bytes >= MEMORY_BYTES_MIN => Ok(Some(bytes)),
@@ -582,7 +585,7 @@ impl SettingValues {
     }
 
     /// Reduces the value of a flag to [`REQUEST_BYTES_MAX`].
-    fn limit_request(&mut self, name: &str, bytes: u64) -> u64 {
+    fn limit_request(&mut self, name: FlagName, bytes: u64) -> u64 {
         if bytes > REQUEST_BYTES_MAX {
             let text = format!("--{name} is {bytes}, but no request can be larger than {REQUEST_BYTES_MAX} bytes");
             self.notices.push(StartupNotice::Warn(text));
@@ -592,13 +595,16 @@ impl SettingValues {
 
     /// `request` is the limit for v3 requests.
     fn limits(&mut self, request: u64) -> Result<Limits, ConfigError> {
-        let header = self.at_least("ringd-request-header-max", HEADER_BYTES_MIN)?;
-        let body = self.limit_request("ringd-request-body-max", self.uint("ringd-request-body-max"));
+        let header = self.at_least(flag!("ringd-request-header-max"), HEADER_BYTES_MIN)?;
+        let body = self.limit_request(flag!("ringd-request-body-max"), self.uint(flag!("ringd-request-body-max")));
         Ok(Limits {
             header_bytes_max: usize::try_from(header).unwrap_or(usize::MAX),
             // In etcd, --max-request-bytes limits only v3 requests, and v2 bodies can have 10 MiB. Here, the flag also limits v2
             // bodies, but only if it is given.
-            body_bytes_max: match (self.is_set("max-request-bytes"), self.is_set("ringd-request-body-max")) {
+            body_bytes_max: match (
+                self.is_set(flag!("max-request-bytes")),
+                self.is_set(flag!("ringd-request-body-max")),
+            ) {
                 (false, _) => body,
                 (true, false) => request,
                 (true, true) => body.min(request),
@@ -608,7 +614,7 @@ impl SettingValues {
     }
 
     /// A timeout in seconds. 0 means no limit.
-    fn seconds(&self, name: &str) -> Result<Option<NonZeroU32>, ConfigError> {
+    fn seconds(&self, name: FlagName) -> Result<Option<NonZeroU32>, ConfigError> {
         match self.uint(name) {
             value if value > SECONDS_MAX => {
                 Err(invalid(&format!("--{name} must be at most {SECONDS_MAX} (set to {value})")))
@@ -617,7 +623,7 @@ impl SettingValues {
         }
     }
 
-    fn at_least(&self, name: &str, min: u64) -> Result<u64, ConfigError> {
+    fn at_least(&self, name: FlagName, min: u64) -> Result<u64, ConfigError> {
         match self.uint(name) {
             value if value < min => Err(invalid(&format!("--{name} must be at least {min} (set to {value})"))),
             value => Ok(value),

@@ -15,6 +15,7 @@ use ringd_storage::io::fallback;
 use crate::config::commands::{self, ProxyCommand};
 use crate::config::file::FILE_BYTES_MAX;
 use crate::config::log::LogFormat;
+use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::{ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use crate::logging;
@@ -51,8 +52,9 @@ pub fn main() -> ExitCode {
     }
 
     // Whatever has read etcd's log keeps working.
-    let has_format =
-        ["logger", "log-format"].iter().any(|name| config.given(name).is_some_and(|value| !value.is_empty()));
+    let has_format = [flag!("logger"), flag!("log-format")]
+        .into_iter()
+        .any(|name| config.given(name).is_some_and(|value| !value.is_empty()));
     if !has_format && (is_called_etcd() || etcd::has_logged_json(&config)) {
         config.log.format = LogFormat::Json;
     }

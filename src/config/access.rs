@@ -1,5 +1,6 @@
 //! Settings that decide which clients get which data.
 
+use super::name::{choice, flag};
 use super::settings::SettingValues;
 
 /// Who may read the history of keys (`--ringd-key-history`).
@@ -21,14 +22,16 @@ pub struct AccessSettings {
 
 impl SettingValues {
     pub(super) fn access(&self) -> AccessSettings {
-        let key_history = match self.text("ringd-key-history") {
-            "root" => KeyHistory::Root,
-            "off" => KeyHistory::Off,
-            _ => KeyHistory::Readers,
+        let key_history = if self.has(choice!("ringd-key-history", "root")) {
+            KeyHistory::Root
+        } else if self.has(choice!("ringd-key-history", "off")) {
+            KeyHistory::Off
+        } else {
+            KeyHistory::Readers
         };
         AccessSettings {
-            has_v2: self.is_set("enable-v2").then(|| self.bool("enable-v2")),
-            key_history: self.is_set("ringd-key-history").then_some(key_history),
+            has_v2: self.is_set(flag!("enable-v2")).then(|| self.bool(flag!("enable-v2"))),
+            key_history: self.is_set(flag!("ringd-key-history")).then_some(key_history),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::go_flags::{parse_bool, parse_duration, parse_int, parse_signed_size, parse_uint, unit_warning};
 use super::log::{LogLevel, LogOutput, LogSettings};
+use super::name::is_equal;
 use super::tls::check_cipher_suites;
 use super::tls::{TlsSettings, TlsVersions};
 use super::url::Url;
@@ -295,6 +296,25 @@ struct CommandFlags {
     given: BTreeMap<&'static str, String>,
 }
 
+/// Names a row of [`GATEWAY`] or [`GRPC_PROXY`].
+#[derive(Clone, Copy)]
+struct CommandFlagName(&'static str);
+
+/// The [`CommandFlagName`] for a name without dashes. A misspelt name doesn't compile.
+macro_rules! flag {
+    ($name:literal) => {{
+        const _: () = assert!(has_flag(GATEWAY, $name) || has_flag(GRPC_PROXY, $name), "no command has this flag");
+        CommandFlagName($name)
+    }};
+}
+
+const fn has_flag(flags: &[CommandFlag], name: &str) -> bool {
+    match flags {
+        [] => false,
+        [flag, others @ ..] => is_equal(flag.name, name) || has_flag(others, name),
+    }
+}
+
 impl CommandFlags {
     fn parse(page: &HelpPage, known: &'static [CommandFlag], args: &[String]) -> Result<Self, ConfigError> {
         let error = |text: String| page.error(&text);
@@ -342,19 +362,19 @@ impl CommandFlags {
             }
         }
 
-        if flags.bool("help") { Err(page.help()) } else { Ok(flags) }
+        if flags.bool(flag!("help")) { Err(page.help()) } else { Ok(flags) }
     }
 
-    fn text(&self, name: &str) -> &str {
+    fn text(&self, CommandFlagName(name): CommandFlagName) -> &str {
         let default = || self.known.iter().find(|flag| flag.name == name).map_or("", |flag| flag.default);
         self.given.get(name).map_or_else(default, String::as_str)
     }
 
-    fn texts(&self, name: &str) -> Vec<String> {
+    fn texts(&self, name: CommandFlagName) -> Vec<String> {
         self.text(name).split(',').filter(|text| !text.is_empty()).map(str::to_owned).collect()
     }
 
-    fn time(&self, name: &str) -> Duration {
+    fn time(&self, name: CommandFlagName) -> Duration {
         parse_duration(self.text(name)).expect("durations are checked when they are parsed")
     }
 
@@ -365,73 +385,75 @@ impl CommandFlags {
     }
 
     /// `ca_flag` is the flag for the CA certificates.
-    fn srv_endpoints(&self, ca_flag: &str) -> Option<SrvEndpoints> {
-        let domain = self.text("discovery-srv").to_owned();
+    fn srv_endpoints(&self, ca_flag: CommandFlagName) -> Option<SrvEndpoints> {
+        let domain = self.text(flag!("discovery-srv")).to_owned();
         (!domain.is_empty()).then(|| SrvEndpoints {
             domain,
-            suffix: self.text("discovery-srv-name").to_owned(),
-            insecure: self.bool("insecure-discovery"),
+            suffix: self.text(flag!("discovery-srv-name")).to_owned(),
+            insecure: self.bool(flag!("insecure-discovery")),
             trusted_ca: self.path(ca_flag),
         })
     }
 
-    fn bool(&self, name: &str) -> bool {
+    fn bool(&self, name: CommandFlagName) -> bool {
         // The default of a boolean flag is an empty text, which means false.
         parse_bool(self.text(name)).unwrap_or(false)
     }
 
-    fn path(&self, name: &str) -> Option<PathBuf> {
+    fn path(&self, name: CommandFlagName) -> Option<PathBuf> {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    fn size(&self, name: &str) -> usize {
+    fn size(&self, name: CommandFlagName) -> usize {
         parse_signed_size(self.text(name)).ok().and_then(|size| usize::try_from(size).ok()).unwrap_or(0)
     }
 
     fn grpc_proxy(self) -> Result<ProxyCommand, ConfigError> {
         let fail = |text: String| Err(ConfigError::Invalid(text + "\n"));
-        let ttl = self.size("resolver-ttl");
-        match self.text("resolver-prefix") {
+        let ttl = self.size(flag!("resolver-ttl"));
+        match self.text(flag!("resolver-prefix")) {
             "" if ttl > 0 => return fail("invalid resolver-prefix \"\"".to_owned()),
             prefix if !prefix.is_empty() && ttl < 1 => return fail(format!("invalid resolver-ttl {ttl}")),
-            prefix if !prefix.is_empty() && self.text("advertise-client-url").is_empty() => {
+            prefix if !prefix.is_empty() && self.text(flag!("advertise-client-url")).is_empty() => {
                 return fail("invalid advertise-client-url \"\"".to_owned());
             }
             _ => {}
         }
 
-        if self.bool("insecure-skip-tls-verify") {
+        if self.bool(flag!("insecure-skip-tls-verify")) {
             return fail(SKIP_VERIFY.to_owned());
         }
 
         let url = |text: &str| Url::parse(text).map_err(|text| ConfigError::Invalid(text + "\n"));
-        let is_secure = self.path("cacert").is_some() || self.path("cert").is_some();
-        let endpoints = self.texts("endpoints").into_iter().map(|endpoint| {
+        let is_secure = self.path(flag!("cacert")).is_some() || self.path(flag!("cert")).is_some();
+        let endpoints = self.texts(flag!("endpoints")).into_iter().map(|endpoint| {
             let scheme = if is_secure { "https" } else { "http" };
             Url::parse_endpoint(&endpoint, scheme).map_err(|text| ConfigError::Invalid(text + "\n"))
         });
-        let (endpoints, srv) = (endpoints.collect::<Result<Vec<_>, _>>()?, self.srv_endpoints("cacert"));
+        let (endpoints, srv) = (endpoints.collect::<Result<Vec<_>, _>>()?, self.srv_endpoints(flag!("cacert")));
         if endpoints.is_empty() && srv.is_none() {
             return fail("no endpoints found".to_owned());
         }
 
-        let listen = self.text("listen-addr").to_owned();
+        let listen = self.text(flag!("listen-addr")).to_owned();
         if split(&listen).is_none() {
             return fail(format!("failed to validate listen address: {listen}"));
         }
-        let metrics = Some(self.text("metrics-addr")).filter(|text| !text.is_empty()).map(url).transpose()?;
+        let metrics = Some(self.text(flag!("metrics-addr"))).filter(|text| !text.is_empty()).map(url).transpose()?;
 
         let client_tls = TlsSettings {
-            cert: self.path("cert-file"),
-            key: self.path("key-file"),
-            trusted_ca: self.path("trusted-ca-file"),
-            crl: self.path("client-crl-file"),
-            auto: self.bool("auto-tls").then(|| PathBuf::from(self.text("data-dir")).join("fixtures/proxy")),
-            auto_years: Some(self.size("self-signed-cert-validity") as u64).filter(|&years| years > 0),
-            cipher_suites: check_cipher_suites(self.text("listen-cipher-suites"))
+            cert: self.path(flag!("cert-file")),
+            key: self.path(flag!("key-file")),
+            trusted_ca: self.path(flag!("trusted-ca-file")),
+            crl: self.path(flag!("client-crl-file")),
+            auto: self
+                .bool(flag!("auto-tls"))
+                .then(|| PathBuf::from(self.text(flag!("data-dir"))).join("fixtures/proxy")),
+            auto_years: Some(self.size(flag!("self-signed-cert-validity")) as u64).filter(|&years| years > 0),
+            cipher_suites: check_cipher_suites(self.text(flag!("listen-cipher-suites")))
                 .map_err(|error| ConfigError::Invalid(format!("{error}\n")))?
                 .0,
-            versions: TlsVersions::between(self.text("tls-min-version"), self.text("tls-max-version"))
+            versions: TlsVersions::between(self.text(flag!("tls-min-version")), self.text(flag!("tls-max-version")))
                 .map_err(|text| ConfigError::Invalid(text + "\n"))?,
             ..TlsSettings::default()
         };
@@ -453,40 +475,43 @@ impl CommandFlags {
             metrics,
             endpoints,
             srv,
-            advertised: self.text("advertise-client-url").to_owned(),
-            resolver_prefix: self.text("resolver-prefix").to_owned(),
+            advertised: self.text(flag!("advertise-client-url")).to_owned(),
+            resolver_prefix: self.text(flag!("resolver-prefix")).to_owned(),
             resolver_ttl: ttl as u64,
-            namespace: self.text("namespace").to_owned(),
-            send_bytes_max: Some(self.size("max-send-bytes")).filter(|&size| size > 0).unwrap_or(SEND_BYTES_DEFAULT),
+            namespace: self.text(flag!("namespace")).to_owned(),
+            send_bytes_max: Some(self.size(flag!("max-send-bytes")))
+                .filter(|&size| size > 0)
+                .unwrap_or(SEND_BYTES_DEFAULT),
             // 0 means no limit.
-            streams_max: parse_uint(self.text("max-concurrent-streams"))
+            streams_max: parse_uint(self.text(flag!("max-concurrent-streams")))
                 .ok()
                 .filter(|&max| max > 0)
                 .map_or(usize::MAX, |max| max as usize),
-            ping_pause: self.time("grpc-keepalive-min-time").as_secs().try_into().unwrap_or(u32::MAX),
+            ping_pause: self.time(flag!("grpc-keepalive-min-time")).as_secs().try_into().unwrap_or(u32::MAX),
             client_tls,
             member_tls: TlsSettings {
-                cert: self.path("cert"),
-                key: self.path("key"),
-                trusted_ca: self.path("cacert"),
+                cert: self.path(flag!("cert")),
+                key: self.path(flag!("key")),
+                trusted_ca: self.path(flag!("cacert")),
                 ..TlsSettings::default()
             },
-            debug: self.bool("debug"),
+            debug: self.bool(flag!("debug")),
             notices: without_effect.chain(self.missing_units()).collect(),
         })))
     }
 
     fn gateway(self) -> Result<ProxyCommand, ConfigError> {
-        let srv = self.srv_endpoints("trusted-ca-file");
-        let endpoints = self.texts("endpoints").iter().map(|text| host_port(text)).collect::<Result<Vec<_>, _>>()?;
+        let srv = self.srv_endpoints(flag!("trusted-ca-file"));
+        let endpoints =
+            self.texts(flag!("endpoints")).iter().map(|text| host_port(text)).collect::<Result<Vec<_>, _>>()?;
         if endpoints.is_empty() && srv.is_none() {
             return Err(ConfigError::Invalid("no endpoints found\n".to_owned()));
         }
-        let listen = self.text("listen-addr").to_owned();
+        let listen = self.text(flag!("listen-addr")).to_owned();
         if split(&listen).is_none() {
             return Err(ConfigError::Invalid(format!("failed to validate listen address: {listen}\n")));
         }
-        let (retry_delay, notices) = (self.time("retry-delay"), self.missing_units().collect());
+        let (retry_delay, notices) = (self.time(flag!("retry-delay")), self.missing_units().collect());
         Ok(ProxyCommand::Gateway(Gateway { listen, endpoints, srv, retry_delay, notices }))
     }
 }

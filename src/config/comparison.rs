@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::error::StartupNotice;
 use super::go_flags::parse_bool;
+use super::name::flag;
 use super::settings::SettingValues;
 
 /// Replaces a `--compact-hash-check-time` of 0, as in etcd.
@@ -23,11 +24,11 @@ pub struct ComparisonSettings {
 impl SettingValues {
     /// A feature gate takes precedence over the older flag for the same feature.
     pub(super) fn comparison(&mut self) -> ComparisonSettings {
-        let mut at_start = self.bool("experimental-initial-corrupt-check");
-        let mut after_compaction = self.bool("experimental-compact-hash-check-enabled");
+        let mut at_start = self.bool(flag!("experimental-initial-corrupt-check"));
+        let mut after_compaction = self.bool(flag!("experimental-compact-hash-check-enabled"));
 
         let mut ignored = Vec::new();
-        for gate in self.list("feature-gates") {
+        for gate in self.list(flag!("feature-gates")) {
             match gate.split_once('=').map(|(name, value)| (name.trim(), parse_bool(value.trim()))) {
                 Some(("InitialCorruptCheck", Ok(is_on))) => at_start = is_on,
                 Some(("CompactHashCheck", Ok(is_on))) => after_compaction = is_on,
@@ -44,9 +45,9 @@ impl SettingValues {
 
         let time = |name| Some(self.duration(name)).filter(|time| !time.is_zero());
         ComparisonSettings {
-            interval: time("corrupt-check-time"),
+            interval: time(flag!("corrupt-check-time")),
             interval_after_compaction: after_compaction
-                .then(|| time("compact-hash-check-time").unwrap_or(AFTER_COMPACTION_DEFAULT)),
+                .then(|| time(flag!("compact-hash-check-time")).unwrap_or(AFTER_COMPACTION_DEFAULT)),
             at_start,
         }
     }

@@ -12,6 +12,7 @@ use ringd_input::{Flaw, bare, flaw, visible};
 
 use super::error::{ConfigError, StartupNotice, invalid};
 use super::flags::{FlagKind, SettingSource};
+use super::name::flag;
 use super::settings::SettingValues;
 use super::url::{self, Scheme, Url};
 use super::{go_flags, joining};
@@ -127,19 +128,23 @@ impl ContainerSettings {
         let Some(host) = &self.default_host else { return Ok(()) };
         let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host.clone() };
         for (listen, advertise, port) in [
-            ("listen-client-urls", "advertise-client-urls", 2379),
-            ("listen-peer-urls", "initial-advertise-peer-urls", 2380),
+            (flag!("listen-client-urls"), flag!("advertise-client-urls"), 2379),
+            (flag!("listen-peer-urls"), flag!("initial-advertise-peer-urls"), 2380),
         ] {
             if !values.is_set(listen) {
                 let url = format!("http://{host}:{port}");
                 go_flags::check(FlagKind::Urls, &url)
                     .map_err(|error| invalid(&format!("invalid value {host:?} for {DEFAULT_HOST}: {error}")))?;
-                values.put(listen, url, SettingSource::DefaultHost);
+                values.put(listen.as_str(), url, SettingSource::DefaultHost);
             }
             if !values.is_set(advertise) {
-                let initial = if listen == "listen-peer-urls" { initial_peer_urls(values) } else { None };
+                let initial = if listen.as_str() == flag!("listen-peer-urls").as_str() {
+                    initial_peer_urls(values)
+                } else {
+                    None
+                };
                 let urls = initial.unwrap_or_else(|| reachable_urls(&values.urls(listen), &self.host_name));
-                values.put(advertise, urls, SettingSource::DefaultHost);
+                values.put(advertise.as_str(), urls, SettingSource::DefaultHost);
             }
         }
         Ok(())
@@ -159,6 +164,6 @@ pub(super) fn reachable_urls(listeners: &[Url], host_name: &str) -> String {
 
 /// The peer URLs of this member in `--initial-cluster`.
 fn initial_peer_urls(values: &SettingValues) -> Option<String> {
-    let cluster = joining::parse_cluster(values.text("initial-cluster")).ok()?;
-    cluster.get(values.text("name")).map(|urls| url::join(urls))
+    let cluster = joining::parse_cluster(values.text(flag!("initial-cluster"))).ok()?;
+    cluster.get(values.text(flag!("name"))).map(|urls| url::join(urls))
 }

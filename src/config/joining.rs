@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::error::{ConfigError, StartupNotice, invalid};
+use super::name::{FlagName, choice, flag};
 use super::settings::SettingValues;
 use super::tls::TlsSettings;
 use super::url::Url;
@@ -152,77 +153,83 @@ impl SettingValues {
     /// Removes an `--initial-cluster` that only repeats etcd's default, in the cases in which etcd replaces it: the member has
     /// another name, or its configuration file selects a kind of discovery.
     pub(super) fn drop_placeholder_cluster(&mut self) {
-        let is_replaced =
-            if self.is_discovered() { self.is_from_file("initial-cluster") } else { !self.has_default("name") };
-        if is_replaced && self.text("initial-cluster") == PLACEHOLDER_CLUSTER {
-            self.unset("initial-cluster");
+        let is_replaced = if self.is_discovered() {
+            self.is_from_file(flag!("initial-cluster"))
+        } else {
+            !self.has_default(flag!("name"))
+        };
+        if is_replaced && self.text(flag!("initial-cluster")) == PLACEHOLDER_CLUSTER {
+            self.unset(flag!("initial-cluster"));
             let text = format!("--initial-cluster={PLACEHOLDER_CLUSTER} is ignored, because it is etcd's default");
             self.notices.push(StartupNotice::Warn(text));
         }
     }
 
     pub(super) fn is_discovered(&self) -> bool {
-        ["discovery", "discovery-endpoints", "discovery-srv"].iter().any(|flag| !self.text(flag).is_empty())
+        [flag!("discovery"), flag!("discovery-endpoints"), flag!("discovery-srv")]
+            .iter()
+            .any(|&flag| !self.text(flag).is_empty())
     }
 
     pub(super) fn joining(&self) -> Result<Joining, ConfigError> {
-        let flags = ["initial-cluster", "discovery", "discovery-srv"];
-        if flags.iter().filter(|flag| self.is_set(flag) && !self.text(flag).is_empty()).count() > 1 {
+        let flags = [flag!("initial-cluster"), flag!("discovery"), flag!("discovery-srv")];
+        if flags.into_iter().filter(|&flag| self.is_set(flag) && !self.text(flag).is_empty()).count() > 1 {
             return Err(invalid(
                 "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \
                  \"discovery-srv\"",
             ));
         }
-        if !self.text("discovery-endpoints").is_empty()
-            && flags.iter().any(|flag| self.is_set(flag) && !self.text(flag).is_empty())
+        if !self.text(flag!("discovery-endpoints")).is_empty()
+            && flags.iter().any(|&flag| self.is_set(flag) && !self.text(flag).is_empty())
         {
             return Err(invalid(
                 "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\", \
                  \"discovery-endpoints\" or \"discovery-srv\"",
             ));
         }
-        let error = |flag: &str, text: String| invalid(&format!("--{flag}: {text}"));
-        let url = |flag: &str, text: &str| match text {
+        let error = |flag: FlagName, text: String| invalid(&format!("--{flag}: {text}"));
+        let url = |flag: FlagName, text: &str| match text {
             "" => Ok(None),
             given => ServiceUrl::parse(given).map(Some).map_err(|text| error(flag, text)),
         };
-        let proxy = self.text("discovery-proxy");
+        let proxy = self.text(flag!("discovery-proxy"));
         // etcd accepts a proxy without a scheme.
         let proxy =
             if proxy.is_empty() || proxy.contains("://") { proxy.to_owned() } else { format!("http://{proxy}") };
-        let server = match self.text("ringd-dns-server") {
+        let server = match self.text(flag!("ringd-dns-server")) {
             "" => None,
-            text => Some(Srv::parse_server(text).map_err(|text| error("ringd-dns-server", text))?),
+            text => Some(Srv::parse_server(text).map_err(|text| error(flag!("ringd-dns-server"), text))?),
         };
-        let domain = self.text("discovery-srv").to_owned();
-        let suffix = self.text("discovery-srv-name").to_owned();
+        let domain = self.text(flag!("discovery-srv")).to_owned();
+        let suffix = self.text(flag!("discovery-srv-name")).to_owned();
         Ok(Joining {
-            discovery: url("discovery", self.text("discovery"))?,
-            fallback: if self.text("discovery-fallback") == "exit" { Fallback::Exit } else { Fallback::Proxy },
-            discovery_proxy: url("discovery-proxy", &proxy)?,
+            discovery: url(flag!("discovery"), self.text(flag!("discovery")))?,
+            fallback: if self.has(choice!("discovery-fallback", "exit")) { Fallback::Exit } else { Fallback::Proxy },
+            discovery_proxy: url(flag!("discovery-proxy"), &proxy)?,
             v3_discovery: self.v3_discovery()?,
             srv: (!domain.is_empty()).then_some(Srv { domain, suffix, server }),
         })
     }
 
     fn v3_discovery(&self) -> Result<Option<V3Discovery>, ConfigError> {
-        let (token, endpoints) = (self.text("discovery-token").to_owned(), self.list("discovery-endpoints"));
+        let (token, endpoints) =
+            (self.text(flag!("discovery-token")).to_owned(), self.list(flag!("discovery-endpoints")));
         if token.is_empty() != endpoints.is_empty() {
             return Err(invalid("both --discovery-token and --discovery-endpoints must be set"));
         }
         let tls = TlsSettings {
-            client_cert: self.path("discovery-cert"),
-            client_key: self.path("discovery-key"),
-            trusted_ca: self.path("discovery-cacert"),
-            any_server: self.bool("discovery-insecure-skip-tls-verify"),
+            client_cert: self.path(flag!("discovery-cert")),
+            client_key: self.path(flag!("discovery-key")),
+            trusted_ca: self.path(flag!("discovery-cacert")),
+            any_server: self.bool(flag!("discovery-insecure-skip-tls-verify")),
             ..TlsSettings::default()
         };
         // As in etcd, each of these options enables TLS.
-        let is_secure = !self.bool("discovery-insecure-transport") || tls != TlsSettings::default();
+        let is_secure = !self.bool(flag!("discovery-insecure-transport")) || tls != TlsSettings::default();
         let scheme = if is_secure { "https" } else { "http" };
         let endpoints = endpoints.iter().map(|text| Url::parse_endpoint(text, scheme)).collect::<Result<Vec<_>, _>>();
         let endpoints = endpoints.map_err(|error| invalid(&format!("--discovery-endpoints: {error}")))?;
-        let (user, password) = match (self.text("discovery-user"), self.text("discovery-password")) {
+        let (user, password) = match (self.text(flag!("discovery-user")), self.text(flag!("discovery-password"))) {
             (user, "") => user.split_once(':').unwrap_or((user, "")),
             both => both,
         };
@@ -231,25 +238,27 @@ impl SettingValues {
             token,
             tls,
             login: (!user.is_empty() && !password.is_empty()).then(|| (user.to_owned(), password.to_owned())),
-            dial_timeout: self.duration("discovery-dial-timeout"),
-            request_timeout: self.duration("discovery-request-timeout"),
+            dial_timeout: self.duration(flag!("discovery-dial-timeout")),
+            request_timeout: self.duration(flag!("discovery-request-timeout")),
         }))
     }
 
     pub(super) fn proxy(&mut self) -> ProxySettings {
-        let refresh_interval = Duration::from_millis(self.nonzero("proxy-refresh-interval"));
-        let timeout = |flag: &str| Some(self.uint(flag)).filter(|&ms| ms > 0).map(Duration::from_millis);
+        let refresh_interval = Duration::from_millis(self.nonzero(flag!("proxy-refresh-interval")));
+        let timeout = |flag: FlagName| Some(self.uint(flag)).filter(|&ms| ms > 0).map(Duration::from_millis);
         ProxySettings {
-            mode: match self.text("proxy") {
-                "on" => ProxyMode::On,
-                "readonly" => ProxyMode::ReadOnly,
-                _ => ProxyMode::Off,
+            mode: if self.has(choice!("proxy", "on")) {
+                ProxyMode::On
+            } else if self.has(choice!("proxy", "readonly")) {
+                ProxyMode::ReadOnly
+            } else {
+                ProxyMode::Off
             },
-            failure_wait: Duration::from_millis(self.uint("proxy-failure-wait")),
+            failure_wait: Duration::from_millis(self.uint(flag!("proxy-failure-wait"))),
             refresh_interval,
-            dial_timeout: timeout("proxy-dial-timeout"),
-            write_timeout: timeout("proxy-write-timeout"),
-            read_timeout: timeout("proxy-read-timeout"),
+            dial_timeout: timeout(flag!("proxy-dial-timeout")),
+            write_timeout: timeout(flag!("proxy-write-timeout")),
+            read_timeout: timeout(flag!("proxy-read-timeout")),
         }
     }
 }

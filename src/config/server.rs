@@ -12,6 +12,7 @@ use super::error::{ConfigError, StartupNotice, invalid, usage};
 use super::flags::Setting;
 use super::joining::{Joining, ProxySettings};
 use super::log::LogSettings;
+use super::name::{FlagName, flag};
 use super::settings::{self, SettingValues};
 use super::tls::TlsSettings;
 use super::url::{self, ListenAddress, Url};
@@ -166,33 +167,33 @@ impl Config {
         })?;
         let mut values = SettingValues::new(&args);
 
-        if values.bool("help") && args.wants_summary {
+        if values.bool(flag!("help")) && args.wants_summary {
             return Err(ConfigError::Output(summary::text()));
         }
-        if values.bool("help") {
+        if values.bool(flag!("help")) {
             return Err(ConfigError::Output(go_flags::command().render_long_help().to_string()));
         }
-        if values.bool("version") {
+        if values.bool(flag!("version")) {
             return Err(ConfigError::Output(version_text()));
         }
-        if values.bool("man") {
+        if values.bool(flag!("man")) {
             return Err(ConfigError::Output(page::man()));
         }
-        if values.bool("markdown") {
+        if values.bool(flag!("markdown")) {
             return Err(ConfigError::Output(page::markdown()));
         }
-        if values.bool("print-seccomp") {
+        if values.bool(flag!("print-seccomp")) {
             return Err(ConfigError::Output(page::SECCOMP.to_owned()));
         }
-        if values.is_set("completion") {
-            let script = page::completion(values.text("completion")).map_err(|text| usage(&text))?;
+        if values.is_set(flag!("completion")) {
+            let script = page::completion(values.text(flag!("completion"))).map_err(|text| usage(&text))?;
             return Err(ConfigError::Output(script));
         }
 
         let mut variables = settings::own_variables(variables, container::OTHERS)?;
         let container = ContainerSettings::take(&mut variables, &read)?;
 
-        let path = match values.text("config-file") {
+        let path = match values.text(flag!("config-file")) {
             "" => variables.get("ETCD_CONFIG_FILE").cloned().unwrap_or_default(),
             path => path.to_owned(),
         };
@@ -218,8 +219,8 @@ impl Config {
     }
 
     /// The value of a setting, if it is given.
-    pub(crate) fn given(&self, name: &str) -> Option<&str> {
-        self.settings.iter().find(|setting| setting.name == name).map(|setting| setting.value.as_str())
+    pub(crate) fn given(&self, name: FlagName) -> Option<&str> {
+        self.settings.iter().find(|setting| setting.name == name.as_str()).map(|setting| setting.value.as_str())
     }
 
     /// The peer URLs of this member in `--initial-cluster`, for its first start.

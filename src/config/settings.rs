@@ -9,6 +9,7 @@ use ringd_input::{bare, flaw, has_placeholder, may_be_secret, visible};
 
 use super::error::{ConfigError, StartupNotice, invalid};
 use super::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED, Setting, SettingSource};
+use super::name::{Choice, FlagName, flag};
 use super::url::Url;
 use super::{file, go_flags};
 
@@ -159,7 +160,8 @@ impl SettingValues {
              variables will be ignored if provided."
         )));
         let is_kept = |name: &str| {
-            name == "ringd-takeover" || flags::find(name).is_some_and(|flag| flag.group == FlagGroup::About)
+            name == flag!("ringd-takeover").as_str()
+                || flags::find(name).is_some_and(|flag| flag.group == FlagGroup::About)
         };
         let mut ignored: Vec<String> =
             self.set.keys().filter(|name| !is_kept(name)).map(|name| format!("--{name}")).collect();
@@ -206,70 +208,71 @@ impl SettingValues {
         FLAGS.iter().filter_map(|flag| self.set.get(flag.name)).cloned().collect()
     }
 
-    pub(super) fn is_set(&self, name: &str) -> bool {
-        self.set.contains_key(name)
+    pub(super) fn is_set(&self, name: FlagName) -> bool {
+        self.set.contains_key(name.as_str())
     }
 
-    pub(super) fn is_from_file(&self, name: &str) -> bool {
-        self.set.get(name).is_some_and(|setting| matches!(setting.source, SettingSource::File(_)))
+    pub(super) fn is_from_file(&self, name: FlagName) -> bool {
+        self.set.get(name.as_str()).is_some_and(|setting| matches!(setting.source, SettingSource::File(_)))
     }
 
-    pub(super) fn has_default(&self, name: &str) -> bool {
-        self.text(name) == default_of(name)
+    pub(super) fn has_default(&self, name: FlagName) -> bool {
+        self.text(name) == name.default_value()
     }
 
-    pub(super) fn unset(&mut self, name: &str) {
-        self.set.remove(name);
+    pub(super) fn unset(&mut self, name: FlagName) {
+        self.set.remove(name.as_str());
     }
 
-    pub(super) fn text(&self, name: &str) -> &str {
-        self.set.get(name).map_or(default_of(name), |setting| setting.value.as_str())
+    pub(super) fn text(&self, name: FlagName) -> &str {
+        self.set.get(name.as_str()).map_or(name.default_value(), |setting| setting.value.as_str())
     }
 
-    pub(super) fn bool(&self, name: &str) -> bool {
+    pub(super) fn has(&self, choice: Choice) -> bool {
+        self.text(choice.flag) == choice.value
+    }
+
+    pub(super) fn bool(&self, name: FlagName) -> bool {
         go_flags::parse_bool(self.text(name)).expect("bool values are checked when they are set")
     }
 
-    pub(super) fn uint(&self, name: &str) -> u64 {
+    pub(super) fn uint(&self, name: FlagName) -> u64 {
         go_flags::parse_size(self.text(name)).expect("numbers are checked when they are set")
     }
 
     /// A number for which etcd accepts 0, although it can't work with that. 0 is replaced by the default.
-    pub(super) fn nonzero(&mut self, name: &str) -> u64 {
+    pub(super) fn nonzero(&mut self, name: FlagName) -> u64 {
         if self.uint(name) == 0 {
             self.unset(name);
-            self.notices.push(StartupNotice::Warn(format!("--{name} is 0, using the default {}", default_of(name))));
+            self.notices
+                .push(StartupNotice::Warn(format!("--{name} is 0, using the default {}", name.default_value())));
         }
         self.uint(name)
     }
 
-    pub(super) fn int(&self, name: &str) -> i64 {
+    pub(super) fn int(&self, name: FlagName) -> i64 {
         go_flags::parse_signed_size(self.text(name)).expect("numbers are checked when they are set")
     }
 
-    pub(super) fn duration(&self, name: &str) -> Duration {
+    pub(super) fn duration(&self, name: FlagName) -> Duration {
         go_flags::parse_signed_duration(self.text(name)).expect("durations are checked when they are set")
     }
 
     /// The items of a comma-separated list, without white space around them.
-    pub(super) fn list(&self, name: &str) -> Vec<String> {
+    pub(super) fn list(&self, name: FlagName) -> Vec<String> {
         self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     }
 
     /// `None` if the value is empty.
-    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+    pub(super) fn path(&self, name: FlagName) -> Option<PathBuf> {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     /// As in etcd, an empty value means the default.
-    pub(super) fn urls(&self, name: &str) -> Vec<Url> {
-        let text = Some(self.text(name)).filter(|text| !text.is_empty()).unwrap_or(default_of(name));
+    pub(super) fn urls(&self, name: FlagName) -> Vec<Url> {
+        let text = Some(self.text(name)).filter(|text| !text.is_empty()).unwrap_or(name.default_value());
         Url::parse_list(text).expect("URLs are checked when they are set")
     }
-}
-
-fn default_of(name: &str) -> &'static str {
-    flags::find(name).unwrap_or_else(|| panic!("flag {name} is not in the table")).default
 }
 
 /// In environment files, systemd and Docker use everything after `=` as the value.

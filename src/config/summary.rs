@@ -2,67 +2,67 @@
 
 use std::fmt::Write as _;
 
-use super::flags::find;
+use super::name::{FlagName, flag};
 
 /// The name of a flag, the placeholder for its value, and its effect.
-type Row = (&'static str, &'static str, &'static str);
+type Row = (FlagName, &'static str, &'static str);
 
 const SECTIONS: &[(&str, &[Row])] = &[
     (
         "Member",
         &[
-            ("name", "NAME", "name in the cluster"),
-            ("data-dir", "DIR", "directory for the data [NAME.etcd]"),
-            ("listen-client-urls", "URLS", "where clients are accepted"),
-            ("advertise-client-urls", "URLS", "how clients reach this member"),
-            ("listen-peer-urls", "URLS", "where other members are accepted"),
-            ("enable-v2", "", "serve the v2 API [true, after etcd false]"),
+            (flag!("name"), "NAME", "name in the cluster"),
+            (flag!("data-dir"), "DIR", "directory for the data [NAME.etcd]"),
+            (flag!("listen-client-urls"), "URLS", "where clients are accepted"),
+            (flag!("advertise-client-urls"), "URLS", "how clients reach this member"),
+            (flag!("listen-peer-urls"), "URLS", "where other members are accepted"),
+            (flag!("enable-v2"), "", "serve the v2 API [true, after etcd false]"),
         ],
     ),
     (
         "First start",
         &[
-            ("initial-advertise-peer-urls", "URLS", "how other members reach this one"),
-            ("initial-cluster", "NAME=URL,...", "all members [only this one]"),
-            ("initial-cluster-state", "STATE", "new, existing or auto"),
-            ("initial-cluster-token", "TEXT", "keeps clusters apart"),
+            (flag!("initial-advertise-peer-urls"), "URLS", "how other members reach this one"),
+            (flag!("initial-cluster"), "NAME=URL,...", "all members [only this one]"),
+            (flag!("initial-cluster-state"), "STATE", "new, existing or auto"),
+            (flag!("initial-cluster-token"), "TEXT", "keeps clusters apart"),
         ],
     ),
     (
         "TLS (for connections between members: --peer-cert-file, and so on)",
         &[
-            ("cert-file", "FILE", "certificate for client URLs"),
-            ("key-file", "FILE", "its private key"),
-            ("trusted-ca-file", "FILE", "authorities that sign certificates of clients"),
-            ("client-cert-auth", "", "require these, and use their names as users"),
+            (flag!("cert-file"), "FILE", "certificate for client URLs"),
+            (flag!("key-file"), "FILE", "its private key"),
+            (flag!("trusted-ca-file"), "FILE", "authorities that sign certificates of clients"),
+            (flag!("client-cert-auth"), "", "require these, and use their names as users"),
         ],
     ),
     (
         "Data",
         &[
-            ("quota-backend-bytes", "SIZE", "limit for all keys and values [2GiB]"),
-            ("auto-compaction-retention", "TIME", "keep old versions for this time, such as 1h [forever]"),
-            ("ringd-memory", "SIZE", "memory that ringd may use"),
-            ("ringd-history-retention", "TIME", "length of the key history"),
-            ("ringd-archive-dir", "DIR", "directory for a continuous backup"),
+            (flag!("quota-backend-bytes"), "SIZE", "limit for all keys and values [2GiB]"),
+            (flag!("auto-compaction-retention"), "TIME", "keep old versions for this time, such as 1h [forever]"),
+            (flag!("ringd-memory"), "SIZE", "memory that ringd may use"),
+            (flag!("ringd-history-retention"), "TIME", "length of the key history"),
+            (flag!("ringd-archive-dir"), "DIR", "directory for a continuous backup"),
         ],
     ),
     (
         "Replacing etcd",
         &[
-            ("check-process", "PID", "check what a start in place of this etcd would do"),
-            ("ringd-takeover", "WHEN", "all or manual: when the way back closes"),
+            (flag!("check-process"), "PID", "check what a start in place of this etcd would do"),
+            (flag!("ringd-takeover"), "WHEN", "all or manual: when the way back closes"),
         ],
     ),
     (
         "Other",
         &[
-            ("listen-metrics-urls", "URLS", "further URLs for metrics and health checks"),
-            ("log-level", "LEVEL", "debug, info, warn or error"),
-            ("config-file", "FILE", "YAML file in place of flags and variables"),
-            ("check-config", "", "check the settings, and start nothing"),
-            ("version", "", "print the version"),
-            ("help", "", "print all flags"),
+            (flag!("listen-metrics-urls"), "URLS", "further URLs for metrics and health checks"),
+            (flag!("log-level"), "LEVEL", "debug, info, warn or error"),
+            (flag!("config-file"), "FILE", "YAML file in place of flags and variables"),
+            (flag!("check-config"), "", "check the settings, and start nothing"),
+            (flag!("version"), "", "print the version"),
+            (flag!("help"), "", "print all flags"),
         ],
     ),
 ];
@@ -83,7 +83,7 @@ pub(super) fn text() -> String {
     for (heading, rows) in SECTIONS {
         let _ = writeln!(text, "\n{heading}:");
         for (name, value, effect) in *rows {
-            let default = find(name).expect("the summary lists only flags").default;
+            let default = name.default_value();
             let has_default = !value.is_empty() && !matches!(default, "" | "0") && !effect.ends_with(']');
             let default = if has_default { format!(" [{default}]") } else { String::new() };
             let _ = writeln!(text, "  --{:34}{effect}{default}", format!("{name} {value}"));

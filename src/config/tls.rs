@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::error::invalid;
+use super::name::{FlagName, flag};
 use super::settings::SettingValues;
 use super::{ConfigError, StartupNotice};
 
@@ -75,7 +76,7 @@ impl TlsSettings {
 
 impl SettingValues {
     /// The names of `--client-cert-allowed-cn` and similar flags.
-    pub(super) fn allowed(&self, name: &str) -> Result<Vec<String>, ConfigError> {
+    pub(super) fn allowed(&self, name: FlagName) -> Result<Vec<String>, ConfigError> {
         let mut allowed = self.list(name);
         let text = self.text(name);
         if allowed.is_empty() && !text.is_empty() {
@@ -89,9 +90,9 @@ impl SettingValues {
     }
 
     pub(super) fn tls_versions(&self) -> Result<TlsVersions, ConfigError> {
-        let versions = TlsVersions::between(self.text("tls-min-version"), self.text("tls-max-version"));
+        let versions = TlsVersions::between(self.text(flag!("tls-min-version")), self.text(flag!("tls-max-version")));
         match versions.map_err(|error| invalid(&error))? {
-            TlsVersions::Only13 if !self.text("cipher-suites").is_empty() => {
+            TlsVersions::Only13 if !self.text(flag!("cipher-suites")).is_empty() => {
                 Err(invalid("cipher suites cannot be configured when only TLS1.3 is enabled"))
             }
             versions => Ok(versions),
@@ -100,7 +101,7 @@ impl SettingValues {
 
     /// The names of `--cipher-suites`. Weak suites are accepted with a warning, but never used.
     pub(super) fn cipher_suites(&mut self, side: &str) -> Result<Vec<String>, ConfigError> {
-        let (names, weak) = check_cipher_suites(self.text("cipher-suites"))?;
+        let (names, weak) = check_cipher_suites(self.text(flag!("cipher-suites")))?;
         // Clients and peers share the list, so the warnings are only added for one side.
         if side == "client" {
             let warning = |name| StartupNotice::Warn(format!("--cipher-suites: {name} is weak and is not offered"));

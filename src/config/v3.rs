@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::error::{ConfigError, StartupNotice, invalid};
 use super::go_flags::{parse_duration, parse_signed_duration};
+use super::name::{FlagName, flag};
 use super::settings::SettingValues;
 
 /// The range that bcrypt supports.
@@ -95,24 +96,24 @@ impl SettingValues {
         let progress_interval = whole_seconds(progress);
         V3Limits {
             request_bytes_max: usize::try_from(request_bytes_max).unwrap_or(usize::MAX),
-            txn_ops_max: usize::try_from(self.uint("max-txn-ops")).unwrap_or(usize::MAX),
-            has_gateway: self.bool("enable-grpc-gateway"),
+            txn_ops_max: usize::try_from(self.uint(flag!("max-txn-ops"))).unwrap_or(usize::MAX),
+            has_gateway: self.bool(flag!("enable-grpc-gateway")),
             // 0 means no limit, as in etcd.
-            streams_max: usize::try_from(self.uint("max-concurrent-streams"))
+            streams_max: usize::try_from(self.uint(flag!("max-concurrent-streams")))
                 .ok()
                 .filter(|&max| max > 0)
                 .unwrap_or(usize::MAX),
             // Rounded down, so that ringd never rejects pings that etcd accepts.
-            ping_pause: self.duration("grpc-keepalive-min-time").as_secs().try_into().unwrap_or(u32::MAX),
-            keepalive_interval: self.seconds_or("grpc-keepalive-interval", 7200),
-            keepalive_timeout: self.seconds_or("grpc-keepalive-timeout", 20),
+            ping_pause: self.duration(flag!("grpc-keepalive-min-time")).as_secs().try_into().unwrap_or(u32::MAX),
+            keepalive_interval: self.seconds_or(flag!("grpc-keepalive-interval"), 7200),
+            keepalive_timeout: self.seconds_or(flag!("grpc-keepalive-timeout"), 20),
             progress_interval,
             progress_step: (progress / progress_interval).min(Duration::from_secs(1)),
         }
     }
 
     fn progress_interval(&mut self) -> Duration {
-        match self.duration("watch-progress-notify-interval") {
+        match self.duration(flag!("watch-progress-notify-interval")) {
             Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
             interval if interval < PROGRESS_INTERVAL_MIN => {
                 let text = format!("--watch-progress-notify-interval is too short, using {PROGRESS_INTERVAL_MIN:?}");
@@ -124,29 +125,32 @@ impl SettingValues {
     }
 
     /// A duration in seconds, rounded up. 0 means `default`, as in etcd.
-    fn seconds_or(&self, name: &str, default: u32) -> u32 {
+    fn seconds_or(&self, name: FlagName, default: u32) -> u32 {
         Some(whole_seconds(self.duration(name))).filter(|&seconds| seconds > 0).unwrap_or(default)
     }
 
     pub(super) fn auto_compaction(&mut self) -> Result<Option<AutoCompaction>, ConfigError> {
         let mut notices = Vec::new();
-        let found =
-            auto_compaction(self.text("auto-compaction-mode"), self.text("auto-compaction-retention"), &mut notices);
+        let found = auto_compaction(
+            self.text(flag!("auto-compaction-mode")),
+            self.text(flag!("auto-compaction-retention")),
+            &mut notices,
+        );
         self.notices.extend(notices);
         found.map_err(|error| invalid(&error))
     }
 
     pub(super) fn tokens(&mut self) -> Result<TokenSettings, ConfigError> {
-        let simple_ttl = Some(self.uint("auth-token-ttl")).filter(|&seconds| seconds > 0).unwrap_or(300);
+        let simple_ttl = Some(self.uint(flag!("auth-token-ttl"))).filter(|&seconds| seconds > 0).unwrap_or(300);
         let mut notices = Vec::new();
-        let found = tokens(self.text("auth-token"), simple_ttl, &mut notices);
+        let found = tokens(self.text(flag!("auth-token")), simple_ttl, &mut notices);
         self.notices.extend(notices);
         found.map_err(|error| invalid(&format!("--auth-token: {error}")))
     }
 
     /// An invalid cost is replaced by the default, as in etcd.
     pub(super) fn bcrypt_cost(&mut self) -> u32 {
-        let given = self.uint("bcrypt-cost");
+        let given = self.uint(flag!("bcrypt-cost"));
         if let Some(cost) = u32::try_from(given).ok().filter(|cost| BCRYPT_COSTS.contains(cost)) {
             return cost;
         }

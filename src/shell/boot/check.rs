@@ -19,6 +19,7 @@ use crate::config::container::PROXY_HAS_NO_USERS;
 use crate::config::flags::{SettingSource, shown_value};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::log::LogOutput;
+use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::{ClusterState, StartupNotice, url};
 use crate::shell::host::clock;
@@ -56,7 +57,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         let _ = writeln!(text, "  {name:<12} {}", visible(&value));
     }
 
-    if config.given("data-dir").is_none() && !has_log(config) {
+    if config.given(flag!("data-dir")).is_none() && !has_log(config) {
         text.push_str(
             "note: a start would create a new member. To check a running etcd with its own settings, run \
              `ringd --check-process PID` as root\n",

@@ -21,6 +21,7 @@ use super::StartError;
 use super::load::{self, LoadProgress, LoadedSnapshot};
 use super::{bootstrap, etcd, identity, restart, restore};
 use crate::config::comparison::ComparisonSettings;
+use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::config::v3::TokenSettings;
@@ -264,7 +265,7 @@ pub async fn open_node(
 /// use.
 #[must_use]
 pub fn given_peer_urls(config: &Config) -> &[Url] {
-    if config.given("initial-advertise-peer-urls").is_some() { &config.initial_advertise_peer_urls } else { &[] }
+    if config.given(flag!("initial-advertise-peer-urls")).is_some() { &config.initial_advertise_peer_urls } else { &[] }
 }
 
 fn build_node(

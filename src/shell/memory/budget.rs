@@ -7,6 +7,7 @@ use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::io::fallback;
 
 use crate::config::Ceilings;
+use crate::config::name::{FlagName, flag};
 use crate::config::server::Config;
 use crate::shell::host::memory;
 use crate::shell::memory::size::MemorySize;
@@ -84,27 +85,27 @@ impl MemoryBudget {
             memory::disable_huge_pages();
         }
 
-        let is_set = |name: &str| config.is_some_and(|config| config.settings.iter().any(|given| given.name == name));
+        let is_set = |name: FlagName| config.is_some_and(|config| config.given(name).is_some());
         let (ceilings, history) =
             config.map_or((PROXY_CEILINGS, 0), |config| (config.ceilings, config.history_bytes as u64));
         Self::of(size, &ceilings, history, is_set)
     }
 
-    fn of(size: MemorySize, ceilings: &Ceilings, history: u64, is_set: impl Fn(&str) -> bool) -> Self {
+    fn of(size: MemorySize, ceilings: &Ceilings, history: u64, is_set: impl Fn(FlagName) -> bool) -> Self {
         let total = size.total();
-        let share = |name: &str, setting: u64, part: u64| {
+        let share = |name: FlagName, setting: u64, part: u64| {
             if is_set(name) { setting } else { setting.min((total / part).max(1)) }
         };
         Self {
             size,
-            history: share("ringd-history-bytes", history, 8),
+            history: share(flag!("ringd-history-bytes"), history, 8),
             snapshot: (total / 32).max(SNAPSHOT_BYTES_MIN),
             ceilings: Ceilings {
                 quota: ceilings.quota,
-                writes_pending: share("ringd-writes-pending-bytes", ceilings.writes_pending, 16),
-                bodies: share("ringd-bodies-bytes", ceilings.bodies, 8),
-                log: share("ringd-log-bytes", ceilings.log, 64),
-                answers: share("ringd-answers-bytes", ceilings.answers, 8),
+                writes_pending: share(flag!("ringd-writes-pending-bytes"), ceilings.writes_pending, 16),
+                bodies: share(flag!("ringd-bodies-bytes"), ceilings.bodies, 8),
+                log: share(flag!("ringd-log-bytes"), ceilings.log, 64),
+                answers: share(flag!("ringd-answers-bytes"), ceilings.answers, 8),
             },
         }
     }
@@ -123,7 +124,7 @@ mod tests {
         let ceilings =
             Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 16 << 20, bodies: 256 << 20, answers: 256 << 20 };
         assert_eq!(MemoryBudget::of(size(64 << 30), &ceilings, 64 << 20, |_| false).ceilings, ceilings);
-        let small = MemoryBudget::of(size(1 << 30), &ceilings, 64 << 20, |name| name == "ringd-answers-bytes");
+        let small = MemoryBudget::of(size(1 << 30), &ceilings, 64 << 20, |name| name.as_str() == "ringd-answers-bytes");
         assert_eq!(MemoryBudget::of(size(64 << 20), &ceilings, 64 << 20, |_| false).history, 8 << 20);
         let expected = Ceilings { writes_pending: 64 << 20, log: 16 << 20, bodies: 128 << 20, ..ceilings };
         assert_eq!((small.ceilings, small.snapshot, small.history), (expected, 32 << 20, 64 << 20));

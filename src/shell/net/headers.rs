@@ -16,6 +16,7 @@ use std::net::IpAddr;
 use ringd_storage::ids::UnixNanos;
 
 use crate::config::Cors;
+use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::url::split_host_port;
 use crate::shell::host::messages::LogLimit;
@@ -147,7 +148,7 @@ impl CorsChoice {
 impl CorsLayer {
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        let is_given = config.settings.iter().any(|given| given.name == "host-whitelist");
+        let is_given = config.given(flag!("host-whitelist")).is_some();
         let own_hosts = config.advertise_client_urls.iter().map(|url| url.host().to_owned()).collect();
         let layer = Self::of(&config.cors, config.hosts.clone(), own_hosts);
         Self { allows_all_hosts: is_given && config.hosts.is_none(), ..layer }
