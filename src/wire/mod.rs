@@ -1,6 +1,7 @@
 //! Parsers and writers for all network protocols. They work on bytes in memory and do no I/O.
 
 pub mod certificate;
+mod compat;
 pub mod cpu_profile;
 pub mod etcd;
 pub mod forward;

@@ -17,6 +17,8 @@ use crate::core::disk::repair::ValueMessage;
 use crate::core::raft::entries::EntryType;
 use crate::core::raft::message::{MessageType, PeerMessage};
 
+pub use super::compat::{PeerFrame, next_frame};
+
 /// The version of the frames and the handshake. Members with different versions can't connect.
 pub const PROTOCOL_VERSION: u32 = 1;
 pub const FRAME_HEADER_BYTES: usize = 12;
@@ -27,7 +29,7 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 const FRAME_BYTES_TARGET: usize = 1 << 20;
 /// Size of the length before each message.
 const MESSAGE_HEADER_BYTES: usize = 4;
-/// Size of the fields before the key in a [`PeerFrame::Value`]: the revision (u64), the length of the key (u32), and flags
+/// Size of the fields before the key in a [`Frame::Value`]: the revision (u64), the length of the key (u32), and flags
 /// (u8).
 const VALUE_HEADER_BYTES: usize = 13;
 /// A value follows the key.
@@ -69,7 +71,8 @@ impl From<Malformed> for FrameError {
 pub struct MessageTooLong(pub usize);
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum PeerFrame {
+#[doc(hidden)]
+pub enum Frame {
     Messages(Vec<PeerMessage>),
     /// The receiver answers with a pong that has the same number.
     Ping(u64),
@@ -184,13 +187,13 @@ impl Outbox {
         Ok(())
     }
 
-    /// Adds a [`PeerFrame::MemoryIsFull`].
+    /// Adds a [`Frame::MemoryIsFull`].
     pub fn push_memory_report(&mut self, is_full: bool) {
         self.seal();
         append_flag(&mut self.bytes, KIND_MEMORY, is_full);
     }
 
-    /// Adds a [`PeerFrame::Capacity`].
+    /// Adds a [`Frame::Capacity`].
     pub fn push_capacity(&mut self, bytes: u64) {
         self.seal();
         append_number(&mut self.bytes, KIND_CAPACITY, bytes);
@@ -235,12 +238,12 @@ pub fn append_pong(out: &mut Vec<u8>, number: u64) {
     append_number(out, KIND_PONG, number);
 }
 
-/// Appends the result of a snapshot transfer. See [`PeerFrame::Stored`].
+/// Appends the result of a snapshot transfer. See [`Frame::Stored`].
 pub fn append_stored(out: &mut Vec<u8>, ok: bool) {
     append_flag(out, KIND_STORED, ok);
 }
 
-/// Appends a proof. See [`PeerFrame::Proof`].
+/// Appends a proof. See [`Frame::Proof`].
 pub fn append_proof(out: &mut Vec<u8>, proof: Option<&[u8; PROOF_BYTES]>) {
     let start = out.len();
     begin_frame(out, KIND_PROOF);
@@ -296,7 +299,8 @@ pub fn reserve_for_frame(buffer: &mut BytesMut, more: usize) {
 }
 
 /// Removes the next frame from `buffer`. Returns `None` if the frame isn't complete.
-pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError> {
+#[doc(hidden)]
+pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(header) = buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
     let word = |start: usize| u32::from_le_bytes(header[start..start + 4].try_into().expect("four bytes"));
     let (length, crc, kind) = (word(0) as usize, word(4), header[8]);
@@ -329,18 +333,18 @@ pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError
     };
 
     let frame = match kind {
-        KIND_MESSAGES => PeerFrame::Messages(messages(payload)?),
-        KIND_PING => PeerFrame::Ping(number(&payload)?),
-        KIND_PONG => PeerFrame::Pong(number(&payload)?),
-        KIND_CHUNK => PeerFrame::Chunk(payload),
-        KIND_STORED => PeerFrame::Stored(flag("result of a snapshot transfer")?),
-        KIND_MEMORY => PeerFrame::MemoryIsFull(flag("report about memory")?),
-        KIND_CAPACITY => PeerFrame::Capacity(number(&payload)?),
-        KIND_VALUE => PeerFrame::Value(value_message(payload)?),
-        KIND_PROOF if payload.is_empty() => PeerFrame::Proof(None),
+        KIND_MESSAGES => Frame::Messages(messages(payload)?),
+        KIND_PING => Frame::Ping(number(&payload)?),
+        KIND_PONG => Frame::Pong(number(&payload)?),
+        KIND_CHUNK => Frame::Chunk(payload),
+        KIND_STORED => Frame::Stored(flag("result of a snapshot transfer")?),
+        KIND_MEMORY => Frame::MemoryIsFull(flag("report about memory")?),
+        KIND_CAPACITY => Frame::Capacity(number(&payload)?),
+        KIND_VALUE => Frame::Value(value_message(payload)?),
+        KIND_PROOF if payload.is_empty() => Frame::Proof(None),
         KIND_PROOF => {
             let proof = payload.as_ref().try_into().map_err(|_| FrameError::Layout("proof"))?;
-            PeerFrame::Proof(Some(proof))
+            Frame::Proof(Some(proof))
         }
         _ => return Err(FrameError::Layout("unknown kind")),
     };
@@ -429,10 +433,10 @@ mod tests {
         message
     }
 
-    fn read_all(bytes: &[u8]) -> Result<Vec<PeerFrame>, FrameError> {
+    fn read_all(bytes: &[u8]) -> Result<Vec<Frame>, FrameError> {
         let mut buffer = BytesMut::from(bytes);
         let mut frames = Vec::new();
-        while let Some(frame) = next_frame(&mut buffer)? {
+        while let Some(frame) = take_frame(&mut buffer)? {
             frames.push(frame);
         }
         assert!(buffer.is_empty(), "an incomplete frame");
@@ -449,7 +453,7 @@ mod tests {
         let mut bytes = Vec::new();
         outbox.take(&mut bytes);
         assert!(outbox.is_empty());
-        assert_eq!(read_all(&bytes).unwrap(), [PeerFrame::Messages(sent.to_vec()), PeerFrame::Ping(7)]);
+        assert_eq!(read_all(&bytes).unwrap(), [Frame::Messages(sent.to_vec()), Frame::Ping(7)]);
         let large = append(1, &[FRAME_BYTES_TARGET]);
         (0..3).for_each(|_| outbox.push(&large).unwrap());
         outbox.take(&mut bytes);
@@ -462,10 +466,10 @@ mod tests {
         outbox.push_memory_report(true);
         outbox.push_memory_report(false);
         outbox.take(&mut bytes);
-        assert_eq!(read_all(&bytes).unwrap(), [true, false].map(PeerFrame::MemoryIsFull));
+        assert_eq!(read_all(&bytes).unwrap(), [true, false].map(Frame::MemoryIsFull));
         outbox.push_capacity(1 << 40);
         outbox.take(&mut bytes);
-        assert_eq!(read_all(&bytes).unwrap(), [PeerFrame::Capacity(1 << 40)]);
+        assert_eq!(read_all(&bytes).unwrap(), [Frame::Capacity(1 << 40)]);
     }
 
     #[test]
@@ -493,10 +497,10 @@ mod tests {
         outbox.push_value(&response).unwrap();
         let mut bytes = Vec::new();
         outbox.take(&mut bytes);
-        assert_eq!(read_all(&bytes).unwrap(), [PeerFrame::Value(request), PeerFrame::Value(response)]);
-        let (proof, rejected) = (PeerFrame::Proof(Some([3; PROOF_BYTES])), PeerFrame::Proof(None));
-        let chunk = PeerFrame::Chunk(Bytes::from_static(b"piece"));
-        let expected = [PeerFrame::Pong(1 << 40), PeerFrame::Stored(true), proof, rejected, chunk];
+        assert_eq!(read_all(&bytes).unwrap(), [Frame::Value(request), Frame::Value(response)]);
+        let (proof, rejected) = (Frame::Proof(Some([3; PROOF_BYTES])), Frame::Proof(None));
+        let chunk = Frame::Chunk(Bytes::from_static(b"piece"));
+        let expected = [Frame::Pong(1 << 40), Frame::Stored(true), proof, rejected, chunk];
         assert_eq!(read_all(&out).unwrap(), expected);
     }
 

@@ -12,7 +12,7 @@ use ringd::core::event::Standing;
 use ringd::core::raft::entries::Entry;
 use ringd::core::raft::message::{MessageType, PeerMessage};
 use ringd::wire::peer_frame::{
-    FRAME_HEADER_BYTES, Outbox, PROTOCOL_VERSION, PeerFrame, append_chunk, append_proof, next_frame,
+    FRAME_HEADER_BYTES, Frame, Outbox, PROTOCOL_VERSION, append_chunk, append_proof, take_frame,
 };
 use ringd::wire::peer_handshake::{Handshake, HandshakeResponse, StreamPurpose, parse_response, render_request};
 use ringd::wire::peer_proof::Nonce;
@@ -223,7 +223,7 @@ fn one_member_without_memory_stops_no_writes() {
         let mut bytes = [0; 64];
         let count = if inbox.len() < FRAME_HEADER_BYTES + 8 { stream.read(&mut bytes).unwrap_or(0) } else { 0 };
         inbox.extend_from_slice(&bytes[..count]);
-        next_frame(&mut inbox) == Ok(Some(PeerFrame::Pong(1)))
+        take_frame(&mut inbox) == Ok(Some(Frame::Pong(1)))
     });
     wait_until("a write", || cluster.request(0, "PUT", "/v2/keys/new", "value=1").status < 300);
     assert_eq!(cluster.metric(0, "ringd_memory_full"), 0.0);
@@ -314,7 +314,7 @@ fn members_with_a_secret_accept_only_members_that_know_it() {
     let mut end = Vec::new();
     stream.read_to_end(&mut end).expect("the end");
     rest.extend_from_slice(&end);
-    assert_eq!(next_frame(&mut rest), Ok(Some(PeerFrame::Proof(None))));
+    assert_eq!(take_frame(&mut rest), Ok(Some(Frame::Proof(None))));
     load.wait_for_writes(SOME);
     load.finish_and_check(&cluster);
 }
@@ -363,8 +363,8 @@ fn snapshot_message(from: MemberId, to: MemberId) -> PeerMessage {
     frame[..4].copy_from_slice(&(length + 4).to_le_bytes());
     let crc = crc32fast::hash(&frame[8..]);
     frame[4..8].copy_from_slice(&crc.to_le_bytes());
-    match next_frame(&mut BytesMut::from(&frame[..])) {
-        Ok(Some(PeerFrame::Messages(mut messages))) if messages.len() == 1 => {
+    match take_frame(&mut BytesMut::from(&frame[..])) {
+        Ok(Some(Frame::Messages(mut messages))) if messages.len() == 1 => {
             let mut message = messages.pop().expect("a message");
             (message.from, message.to, message.term) = (from.get(), to.get(), 1);
             message.mut_snapshot().mut_metadata().mut_conf_state().voters = vec![from.get(), to.get()];
@@ -375,7 +375,7 @@ fn snapshot_message(from: MemberId, to: MemberId) -> PeerMessage {
 }
 
 /// Announces a snapshot of `bytes` bytes from m2 to m0, and sends only `chunk`. Returns the reply.
-fn send_snapshot(cluster: &Cluster, target: &Target, bytes: u64, chunk: &[u8]) -> PeerFrame {
+fn send_snapshot(cluster: &Cluster, target: &Target, bytes: u64, chunk: &[u8]) -> Frame {
     let handshake = Handshake {
         peer_urls: vec![cluster.nodes[2].peer_url.clone()],
         purpose: StreamPurpose::Snapshot { bytes },
@@ -390,7 +390,7 @@ fn send_snapshot(cluster: &Cluster, target: &Target, bytes: u64, chunk: &[u8]) -
     assert_eq!(answer.status, 101);
     let mut buffer = [0; 4096];
     loop {
-        if let Some(frame) = next_frame(&mut received).expect("a frame") {
+        if let Some(frame) = take_frame(&mut received).expect("a frame") {
             return frame;
         }
         let read = stream.read(&mut buffer).expect("a reply");
@@ -422,7 +422,7 @@ fn damaged_and_oversized_snapshots_are_refused_and_deleted() {
         // Too large for `--quota-backend-bytes`.
         (1 << 40, Vec::new(), "which must be the same on all members"),
     ] {
-        assert_eq!(send_snapshot(&cluster, &target, bytes, &chunk), PeerFrame::Stored(false));
+        assert_eq!(send_snapshot(&cluster, &target, bytes, &chunk), Frame::Stored(false));
         let refused = format!("the snapshot from member {} was not received: ", target.members[2]);
         wait_until(&format!("the reason in the log: {reason}"), || {
             cluster.log(0).lines().any(|line| line.contains(&refused) && line.ends_with(reason))

@@ -3,7 +3,7 @@
 
 use bytes::BytesMut;
 use proptest::prelude::*;
-use ringd::wire::peer_frame::{FRAME_HEADER_BYTES, FrameError, Outbox, PeerFrame, append_chunk, next_frame};
+use ringd::wire::peer_frame::{FRAME_HEADER_BYTES, Frame, FrameError, Outbox, append_chunk, take_frame};
 use ringd::wire::peer_handshake::{StreamPurpose, parse_request, parse_response, render_request};
 
 use super::run;
@@ -37,11 +37,11 @@ fn framed(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn read(pieces: &[&[u8]]) -> Result<Vec<PeerFrame>, FrameError> {
+fn read(pieces: &[&[u8]]) -> Result<Vec<Frame>, FrameError> {
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
     for piece in pieces {
         buffer.extend_from_slice(piece);
-        while let Some(frame) = next_frame(&mut buffer)? {
+        while let Some(frame) = take_frame(&mut buffer)? {
             frames.push(frame);
         }
     }
@@ -52,12 +52,12 @@ fn check(bytes: &[u8], piece: usize) {
     let whole = read(&[bytes]);
     assert_eq!(read(&bytes.chunks(piece).collect::<Vec<_>>()), whole);
     for frame in whole.into_iter().flatten() {
-        if let PeerFrame::Messages(messages) = frame {
+        if let Frame::Messages(messages) = frame {
             let (mut outbox, mut again) = (Outbox::default(), Vec::new());
             messages.iter().for_each(|message| outbox.push(message).unwrap());
             outbox.take(&mut again);
             let read_again = read(&[&again]).unwrap().into_iter().flat_map(|frame| match frame {
-                PeerFrame::Messages(messages) => messages,
+                Frame::Messages(messages) => messages,
                 other => panic!("{other:?}"),
             });
             assert_eq!(read_again.collect::<Vec<_>>(), messages);
@@ -118,7 +118,7 @@ proptest! {
         bit in 0..8_u32,
     ) {
         let mut damaged = chunk(&bytes);
-        prop_assert_eq!(read(&[&damaged]), Ok(vec![PeerFrame::Chunk(bytes.into())]));
+        prop_assert_eq!(read(&[&damaged]), Ok(vec![Frame::Chunk(bytes.into())]));
         let offset = at.index(damaged.len());
         damaged[offset] ^= 1 << bit;
         // With a length that is too large, the receiver waits for more bytes until the transfer times out.

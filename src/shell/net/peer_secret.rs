@@ -15,7 +15,7 @@ use crate::config::server::Config;
 use crate::config::url::{self, ListenAddress};
 use crate::shell::host::messages;
 use crate::shell::host::random::random_bytes;
-use crate::wire::peer_frame::{PeerFrame, append_proof, next_frame};
+use crate::wire::peer_frame::{Frame, append_proof, take_frame};
 use crate::wire::peer_proof::{Nonce, PeerSecret, ProofContext, ProofSide};
 
 /// Shorter secrets could be guessed from a recorded proof.
@@ -111,12 +111,12 @@ pub async fn prove(
     transfer::send(stream, &proof).await?;
     let mut inbox = BytesMut::from(&arrived[..]);
     loop {
-        match next_frame(&mut inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
-            Some(PeerFrame::Proof(Some(proof))) if secret.is_proven(ProofSide::Called, context, &proof) => {
+        match take_frame(&mut inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
+            Some(Frame::Proof(Some(proof))) if secret.is_proven(ProofSide::Called, context, &proof) => {
                 *arrived = inbox.to_vec();
                 return Ok(());
             }
-            Some(PeerFrame::Proof(None)) => {
+            Some(Frame::Proof(None)) => {
                 return rejected("its --ringd-peer-secret-file contains a different secret than this member's");
             }
             Some(_) => return rejected("it doesn't know the secret in --ringd-peer-secret-file"),

@@ -29,8 +29,8 @@ use crate::shell::net::dial::SILENCE_LIMIT;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
-    FRAME_HEADER_BYTES, MessageClass, PROTOCOL_VERSION, PeerFrame, addressee, append_pong, append_proof, classify,
-    next_frame, reserve_for_frame, sender,
+    FRAME_HEADER_BYTES, Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_proof, classify,
+    reserve_for_frame, sender, take_frame,
 };
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict};
 use crate::wire::peer_proof::{PROOF_BYTES, ProofContext, ProofSide};
@@ -166,8 +166,8 @@ async fn receive_proof(
     inbox: &mut BytesMut,
 ) -> io::Result<Option<[u8; PROOF_BYTES]>> {
     loop {
-        match next_frame(inbox) {
-            Ok(Some(PeerFrame::Proof(proof))) => return Ok(proof),
+        match take_frame(inbox) {
+            Ok(Some(Frame::Proof(proof))) => return Ok(proof),
             Ok(None) if inbox.len() <= FRAME_HEADER_BYTES + PROOF_BYTES => {}
             _ => return Ok(None),
         }
@@ -288,22 +288,22 @@ async fn receive_messages(
         let mut ping = None;
         loop {
             let arrived = inbox.len();
-            let frame = next_frame(&mut inbox);
+            let frame = take_frame(&mut inbox);
             if inbox.len() != arrived {
                 unfinished = None;
             }
             match frame {
                 Ok(None) => break,
-                Ok(Some(PeerFrame::Messages(messages))) => deliver(streams, incoming.from, messages),
-                Ok(Some(PeerFrame::Value(message))) => {
+                Ok(Some(Frame::Messages(messages))) => deliver(streams, incoming.from, messages),
+                Ok(Some(Frame::Value(message))) => {
                     let message = ValueMessage { peer: incoming.from, ..message };
                     streams.member.input(Input::ValueMessage(message));
                 }
-                Ok(Some(PeerFrame::Capacity(bytes))) => {
+                Ok(Some(Frame::Capacity(bytes))) => {
                     streams.member.input(Input::PeerCapacity { member: incoming.from, bytes });
                 }
-                Ok(Some(PeerFrame::MemoryIsFull(_))) => {}
-                Ok(Some(PeerFrame::Ping(number))) => ping = Some(number),
+                Ok(Some(Frame::MemoryIsFull(_))) => {}
+                Ok(Some(Frame::Ping(number))) => ping = Some(number),
                 Ok(Some(_)) => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected frame")),
                 Err(error) => {
                     tracing::error!("closed the stream from peer {}, which is damaged: {error}", incoming.from);

@@ -27,7 +27,7 @@ use crate::shell::member::outboxes::Peer;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::{self, poll_receive};
 use crate::shell::net::{dial, http_client, peer_secret};
-use crate::wire::peer_frame::{PROTOCOL_VERSION, PeerFrame, next_frame};
+use crate::wire::peer_frame::{Frame, PROTOCOL_VERSION, take_frame};
 use crate::wire::peer_handshake::{
     Handshake, HandshakeVerdict, StreamPurpose, parse_response, render_request, verdict,
 };
@@ -301,10 +301,10 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
 }
 
 fn receive_pongs(streams: &PeerStreams, peer: &Peer, inbox: &mut BytesMut) -> io::Result<()> {
-    while let Some(frame) = next_frame(inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
+    while let Some(frame) = take_frame(inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
         let now = clock::monotonic();
         peer.outstanding.set(0);
-        if let PeerFrame::Pong(sent) = frame {
+        if let Frame::Pong(sent) = frame {
             let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
             peer.metrics.record_probe(took);
         }

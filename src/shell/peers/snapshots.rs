@@ -47,7 +47,7 @@ use crate::shell::member::outboxes::Peer;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::wire::peer_frame::{
-    FrameError, MessageClass, Outbox, PeerFrame, addressee, append_chunk, append_stored, classify, next_frame, sender,
+    Frame, FrameError, MessageClass, Outbox, addressee, append_chunk, append_stored, classify, sender, take_frame,
 };
 use crate::wire::peer_handshake::StreamPurpose;
 
@@ -145,8 +145,8 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     let response = async {
         let mut inbox = BytesMut::from(&rest[..]);
         loop {
-            match next_frame(&mut inbox).map_err(invalid)? {
-                Some(PeerFrame::Stored(true)) => return Ok(()),
+            match take_frame(&mut inbox).map_err(invalid)? {
+                Some(Frame::Stored(true)) => return Ok(()),
                 Some(_) => return Err(io::Error::other("the receiver rejected it; its log contains the reason")),
                 None => {}
             }
@@ -296,7 +296,7 @@ async fn store(
 
     let own = streams.member.node.borrow().config().id;
     let message = match next(streams, wake, stream, inbox).await? {
-        PeerFrame::Messages(messages) => <[PeerMessage; 1]>::try_from(messages).ok().map(|[message]| message),
+        Frame::Messages(messages) => <[PeerMessage; 1]>::try_from(messages).ok().map(|[message]| message),
         _ => None,
     };
     let message = message.filter(|message| addressee(message) == own && sender(message) == from);
@@ -370,7 +370,7 @@ async fn fill(
         if must_give_way(streams.rejects_snapshots.get(), begun.elapsed(), offset) {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the transfer is too slow"));
         }
-        let PeerFrame::Chunk(chunk) = next(streams, wake, stream, inbox).await? else {
+        let Frame::Chunk(chunk) = next(streams, wake, stream, inbox).await? else {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected frame"));
         };
         let length = chunk.len() as u64;
@@ -391,15 +391,10 @@ pub(super) fn must_give_way(is_other_waiting: bool, elapsed: Duration, received:
 }
 
 /// Receives the next frame within [`STALL_LIMIT`].
-async fn next(
-    streams: &PeerStreams,
-    wake: &Notify,
-    stream: &mut Stream,
-    inbox: &mut BytesMut,
-) -> io::Result<PeerFrame> {
+async fn next(streams: &PeerStreams, wake: &Notify, stream: &mut Stream, inbox: &mut BytesMut) -> io::Result<Frame> {
     let arrives = async {
         loop {
-            if let Some(frame) = next_frame(inbox).map_err(invalid)? {
+            if let Some(frame) = take_frame(inbox).map_err(invalid)? {
                 return Ok(frame);
             }
             if !receive_or_woken(wake, stream, inbox).await? {
@@ -624,7 +619,7 @@ mod tests {
         let mut received = Vec::new();
         for frame in &sent {
             let mut inbox = BytesMut::from(&frame[..]);
-            let Ok(Some(PeerFrame::Chunk(chunk))) = next_frame(&mut inbox) else { panic!("not one chunk") };
+            let Ok(Some(Frame::Chunk(chunk))) = take_frame(&mut inbox) else { panic!("not one chunk") };
             assert!(inbox.is_empty() && chunk.len() <= CHUNK_BYTES);
             received.extend_from_slice(&chunk);
         }
