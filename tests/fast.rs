@@ -129,6 +129,7 @@ pub mod tools {
     mod kubernetes_undo;
     mod ledger;
     mod old_data;
+    mod old_interface;
     mod private_files;
     mod ringbench;
     mod ringctl;

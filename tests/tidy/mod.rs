@@ -5,6 +5,7 @@
 //! `violations_are_reported` has examples.
 
 mod folders;
+mod released;
 mod tiers;
 
 use std::fs;
