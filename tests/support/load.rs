@@ -1,4 +1,4 @@
-//! Sends writes at a fixed rate, whether or not the server responds in time, and measures the server meanwhile.
+//! Sends as many writes as the connections take, and measures the server meanwhile.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -28,8 +28,6 @@ pub struct WriteLoad {
     pub value_bytes: usize,
     /// Requests per connection that may wait for a response.
     pub depth: usize,
-    /// Requests per second. Infinite: as many as the connections take.
-    pub rate: f64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,8 +41,6 @@ pub struct WriteCounts {
     pub other: u64,
     /// Lost connections.
     pub broken: u64,
-    /// Requests that were due, but not sent, because too many others waited on their connections.
-    pub withheld: u64,
     pub seconds: f64,
 }
 
@@ -108,19 +104,19 @@ impl LoadConnection {
 }
 
 /// A thread that sends a [`WriteLoad`].
-pub struct LoadThread {
+struct LoadThread {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<io::Result<WriteCounts>>,
 }
 
 impl LoadThread {
-    pub fn start(load: WriteLoad) -> Self {
+    fn start(load: WriteLoad) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         Self { stop, thread: thread::spawn(move || run(load, &stopped)) }
     }
 
-    pub fn stop(self) -> io::Result<WriteCounts> {
+    fn stop(self) -> io::Result<WriteCounts> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the load does not panic")
     }
@@ -132,32 +128,20 @@ fn run(load: WriteLoad, stop: &AtomicBool) -> io::Result<WriteCounts> {
     let form = format!("value={}", "x".repeat(load.value_bytes));
     let request = |key| form_head("PUT", &format!("/v2/keys/flood/{key}"), form.len()) + &form;
     let requests: Vec<String> = (0..KEYS).map(request).collect();
-    let (mut counts, begun, mut offered) = (WriteCounts::default(), Instant::now(), 0u64);
+    let mut counts = WriteCounts::default();
+    let begun = Instant::now();
     let mut chunk = vec![0; 256 << 10];
     while !stop.load(Ordering::Relaxed) {
-        let due = if load.rate.is_finite() {
-            ((begun.elapsed().as_secs_f64() * load.rate) as u64).saturating_sub(offered)
-        } else {
-            u64::MAX
-        };
-        let share = due.div_ceil(connections.len() as u64);
-        let mut left = due;
         for connection in &mut connections {
-            let mut count = share.min(left);
-            while count > 0 && connection.pending < load.depth && connection.queue.len() < QUEUE_BYTES_MAX {
+            while connection.pending < load.depth && connection.queue.len() < QUEUE_BYTES_MAX {
                 connection.queue.extend(requests[(counts.sent % KEYS) as usize].as_bytes());
                 connection.pending += 1;
                 counts.sent += 1;
-                (count, left) = (count - 1, left - 1);
             }
             if connection.write().and_then(|()| connection.read(&mut chunk, &mut counts)).is_err() {
                 counts.broken += 1;
                 *connection = LoadConnection::open(load.to)?;
             }
-        }
-        if load.rate.is_finite() {
-            offered += due;
-            counts.withheld += left;
         }
         thread::sleep(ROUND_PAUSE);
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::load::{WriteLoad, overload, quantile};
 
-/// `cargo bench --bench overload` measures a longer overload, with a constant rate of writes.
 #[test]
 fn an_overloaded_leader_stays_leader_and_serves_reads_in_bounded_memory() {
     const TIME: Duration = Duration::from_secs(8);
@@ -17,8 +16,7 @@ fn an_overloaded_leader_stays_leader_and_serves_reads_in_bounded_memory() {
     let members: Vec<_> = cluster.nodes.iter().map(|node| node.address()).collect();
     let pid = cluster.server(leader).pid();
     // Many clients that send without waiting for responses.
-    let load =
-        WriteLoad { to: members[leader], connections: 64, value_bytes: 16 << 10, depth: 1000, rate: f64::INFINITY };
+    let load = WriteLoad { to: members[leader], connections: 64, value_bytes: 16 << 10, depth: 1000 };
     let figures = overload(load, pid, &members, TIME, RECOVERY_PATIENCE).expect("the leader responds");
     let counts = figures.counts;
     eprintln!(
