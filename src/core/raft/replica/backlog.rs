@@ -219,6 +219,17 @@ mod tests {
         assert!(replica.needed_entry(true).is_none());
     }
 
+    /// Before an election, raft-rs 0.7 asks for all unapplied entries without a size limit (its pull request 530).
+    #[test]
+    fn an_election_loads_no_unapplied_entries() {
+        let mut replica = restarted();
+        let scanned = replica.raw.raft.raft_log.slice(1, LAST + 1, None, raft::GetEntriesContext::empty(false));
+        assert_eq!(scanned, Ok(Vec::new()));
+
+        replica.campaign();
+        assert_eq!(replica.status(RaftIndex::ZERO).role, "StatePreCandidate");
+    }
+
     #[test]
     fn an_unapplied_entry_is_read_once_per_tick_before_its_loss_is_fatal() {
         let mut replica = restarted();
