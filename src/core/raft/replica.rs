@@ -427,7 +427,7 @@ impl Replica {
             MessageType::MsgSnapshot if ProgressMutation::DiscardSnapshot.is_on() => return,
             MessageType::MsgSnapshot => self.note_offered_snapshot(&message),
             MessageType::MsgAppendResponse if message.reject && message.term == self.raw.raft.term => {
-                self.log_ends_at(MemberId::new(message.from), RaftIndex::new(message.reject_hint));
+                self.append_rejected(&message);
             }
             _ => {}
         }
@@ -438,6 +438,23 @@ impl Replica {
     /// The sender and the reason of a rejected message that should be logged.
     pub fn take_rejected(&mut self) -> Option<(MemberId, MessageRejection)> {
         self.rejected.take(self.ticks)
+    }
+
+    /// Resets the progress of a follower if its rejection contradicts an acknowledgement.
+    fn append_rejected(&mut self, rejection: &PeerMessage) {
+        let member = MemberId::new(rejection.from);
+        self.log_ends_at(member, RaftIndex::new(rejection.reject_hint));
+
+        // The log may also be long enough, with entries of an earlier term. In a probe, raft-rs 0.7 would go back to entries that it
+        // counts as matched (its pull request 557). It would ignore their acknowledgement, and send nothing until a heartbeat.
+        if self.followers().any(|(id, progress)| id == rejection.from && progress.state == ProgressState::Probe) {
+            let hint = match rejection.log_term {
+                // etcd 3.4 sends no term.
+                0 => rejection.reject_hint,
+                term => self.raw.raft.raft_log.find_conflict_by_term(rejection.reject_hint, term).0,
+            };
+            self.log_ends_at(member, RaftIndex::new(hint.min(rejection.index.saturating_sub(1))));
+        }
     }
 
     /// Reports the last entry in a member's log.

@@ -1,6 +1,7 @@
-//! Messages that no correct member sends. `tests/fuzz/raft_messages.rs` tries many more.
+//! Messages that are outdated, or that no correct member sends. `tests/fuzz/raft_messages.rs` tries many more.
 
 use super::*;
+use crate::cluster::membership::BOOTSTRAP_TERM;
 use crate::raft::entries::EntryType;
 use crate::raft::message::MessageRejection;
 
@@ -132,4 +133,27 @@ fn messages_beyond_the_end_of_the_log_have_no_effect() {
     cluster.put(0, 2, "/b", "2", None);
     cluster.run();
     assert_eq!(cluster.responses(0).len(), 1, "the cluster still works");
+}
+
+/// The follower had an entry of an earlier term at the index, and its rejection arrives after it has acknowledged the new entry.
+#[test]
+fn a_late_rejection_of_a_matched_entry_delays_no_write() {
+    for log_term in [0, BOOTSTRAP_TERM.get()] {
+        let mut cluster = TestCluster::with_leader(3);
+        cluster.tick(1);
+        cluster.isolated.push(2);
+        let term = cluster.nodes[0].term().get();
+        let index = cluster.nodes[0].committed().get();
+
+        let response = message(MessageType::MsgAppendResponse, 2, term);
+        cluster.input(0, Input::PeerUnreachable { member: MemberId::new(2) });
+        cluster.input(0, Input::Peer(PeerMessage { reject: true, index, reject_hint: index, log_term, ..response }));
+        let progress = cluster.nodes[0].raft_status().progress[1];
+        cluster.run();
+
+        cluster.put(0, 1, "/a", "1", None);
+        cluster.run();
+        assert_eq!(cluster.responses(0).len(), 1, "the write waits for a heartbeat: {progress:?}");
+        assert!(progress.next > progress.matched, "{progress:?}");
+    }
 }
