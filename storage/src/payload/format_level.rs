@@ -4,12 +4,7 @@
 //! members of the cluster have supported at the same time (`src/core/cluster/format_levels.rs`). Members write only what that level can
 //! read, so that members can be upgraded one at a time.
 //!
-//! To add a command, a field with a new meaning, a snapshot item or a peer message:
-//! 1. If [`FormatLevel::CURRENT`] belongs to a release, add `LEVEL_n` and make it the current level.
-//! 2. Append the variant to its enum, and return the new level for it from `format_level`.
-//! 3. Clients' commands are then refused with a reason until all members support the level. The node's own
-//!    commands, snapshot items and peer messages aren't checked: compare `Node::format_level` before creating them.
-//! 4. Describe the bytes in `FORMAT.md`.
+//! `CONTRIBUTING.md` has the steps for adding a level.
 
 use std::fmt;
 
