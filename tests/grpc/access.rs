@@ -403,9 +403,14 @@ fn only_listed_origins_can_read_the_history_and_the_data_of_the_console() {
                 response.header("access-control-allow-origin").map(str::to_owned)
             };
             assert_eq!(allowed("GET /v2/keys/k/a").as_deref(), for_etcd, "{cors}");
-            for path in
-                ["/history?key=/k/a", "/%68istory?key=", "/history/at", "/ui/ls?path=/none", "/ui/value?path=/k/a"]
-            {
+            for path in [
+                "/history?key=/k/a",
+                "/%68istory?key=",
+                "/history/at",
+                "/ui/ls?path=/none",
+                "/ui/value?path=/k/a",
+                "/takeover",
+            ] {
                 for method in ["GET", "OPTIONS", "DELETE"] {
                     assert_eq!(
                         allowed(&format!("{method} {path}")).as_deref(),
