@@ -72,7 +72,7 @@ fn the_files_of_etcd_are_synced_in_a_trial() {
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(0, Stage::Trial);
 
-    let logs = ["member/wal", "member.ringd/wal"].map(|name| data_dir.join(name));
+    let logs = ["member/wal", "member/member.ringd/wal"].map(|name| data_dir.join(name));
     check_writes(&disk, &[&logs[0], &logs[1]], |number| _ = cluster.put(0, &format!("k{number}"), "1"));
     (0..WRITES).for_each(|number| _ = cluster.put(0, &format!("k{number}"), "2"));
     cluster.wait_for_log(0, "saved a checkpoint for etcd");

@@ -151,8 +151,10 @@ fn a_killed_etcd_is_continued_with_the_writes_that_are_only_in_its_log() {
         cluster.kill(0);
         cluster.refused(0, Etcd);
     }
+    assert_eq!(fs::read_dir(&data_dir).expect("a directory").count(), 1, "restore scripts only remove `member`");
     assert!(
-        fs::read(data_dir.join("member.etcd/snap/db")).expect("etcd's database") == fs::read(saved).expect("a copy")
+        fs::read(data_dir.join("member/member.etcd/snap/db")).expect("etcd's database")
+            == fs::read(saved).expect("a copy")
     );
 }
 

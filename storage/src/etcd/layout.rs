@@ -1,7 +1,7 @@
 //! Where the files of both programs are before and after the exchange.
 //!
-//! The exchange renames files, which only works within one mount. So `member.ringd` and `member.etcd` are in the data directory
-//! if that is possible, and otherwise inside the mount point.
+//! `member.ringd` and `member.etcd` are inside `member`, because scripts remove that directory and expect that nothing is left.
+//! The exchange renames files, which only works within one mount, so a mount point further down has its own two.
 
 use std::fs::{self, File};
 use std::io;
@@ -64,7 +64,8 @@ impl Layout {
         let member = data_dir.join("member");
         let part = |name| {
             let path = member.join(name);
-            Part { roots: vec![data_dir.to_owned(), member.clone(), path.clone()], path, name }
+            // Only 0.3.0 and 0.4.0 have used the last one, because the one before it is always reachable.
+            Part { roots: vec![member.clone(), path.clone(), data_dir.to_owned()], path, name }
         };
         let separate = |path: &Path| Part { path: path.to_owned(), name: "wal", roots: vec![path.to_owned()] };
 

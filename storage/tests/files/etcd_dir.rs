@@ -254,7 +254,8 @@ fn the_database_must_fit_the_log() {
 
 #[test]
 fn an_exchange_is_completed_after_each_of_its_steps() {
-    for is_separate in [false, true] {
+    // 0.3.0 and 0.4.0 had both directories beside `member`.
+    for (is_separate, is_beside) in [(false, false), (true, false), (false, true), (true, true)] {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("data");
         let wal = if is_separate { scratch.path().join("wal") } else { data.join("member/wal") };
@@ -269,7 +270,12 @@ fn an_exchange_is_completed_after_each_of_its_steps() {
         own.snap().create("0000000000000001-0000000000000002.snap").unwrap();
         assert!(holds_etcd(&data, wal_dir));
 
-        let kept = [wal_dir.unwrap_or(&data).join("member.etcd/wal"), data.join("member.etcd/snap")];
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 1, "everything is inside `member`");
+        let root = if is_beside { data.clone() } else { data.join("member") };
+        fs::rename(data.join("member/member.ringd"), root.join("member.ringd")).unwrap();
+
+        let [staged, kept] = ["member.ringd", "member.etcd"]
+            .map(|name| [wal_dir.unwrap_or(&root).join(name).join("wal"), root.join(name).join("snap")]);
         let moves = |from: &Path, to: &Path| -> Vec<_> {
             contents(from).keys().map(|name| (from.join(name), to.join(name))).collect()
         };
@@ -277,13 +283,12 @@ fn an_exchange_is_completed_after_each_of_its_steps() {
             moves(&wal, &kept[0]),
             moves(&snap, &kept[1]),
             vec![(wal.join("0-2.wal"), wal.join("0-1.wal"))],
-            moves(own.wal().path(), &wal),
-            moves(own.snap().path(), &snap),
+            moves(&staged[0], &wal),
+            moves(&staged[1], &snap),
             vec![(data.join("member/owner.next"), data.join("member/owner"))],
             vec![(wal.join("0-1.wal"), wal.join("0-0.wal"))],
         ]
         .concat();
-        let staged = [own.wal().path().to_owned(), own.snap().path().to_owned()];
         let of_etcd = [contents(&wal), contents(&snap)];
 
         files.exchange().unwrap();
@@ -313,8 +318,8 @@ fn an_exchange_is_completed_after_each_of_its_steps() {
 fn an_exchange_loses_no_files_of_other_threads_or_of_an_earlier_exchange() {
     let data = tempfile::tempdir().unwrap();
     let (own, mut files) = begin(data.path(), None);
-    fs::create_dir_all(data.path().join("member.etcd/snap")).unwrap();
-    fs::write(data.path().join("member.etcd/snap/db"), "earlier").unwrap();
+    fs::create_dir_all(data.path().join("member/member.etcd/snap")).unwrap();
+    fs::write(data.path().join("member/member.etcd/snap/db"), "earlier").unwrap();
 
     let snap = own.snap().resting(|| ()).unwrap();
     snap.create("0").unwrap();
@@ -326,9 +331,19 @@ fn an_exchange_loses_no_files_of_other_threads_or_of_an_earlier_exchange() {
         std::thread::yield_now();
     }
 
-    assert_eq!(exchange.join().unwrap(), [data.path().join("member.etcd")]);
+    assert_eq!(exchange.join().unwrap(), [data.path().join("member/member.etcd")]);
     assert_eq!((snap.path(), snap.list().unwrap()), (&*data.path().join("member/snap"), vec![name.to_string()]));
-    assert_eq!(fs::read(data.path().join("member.etcd.1/snap/db")).unwrap(), b"earlier");
+    assert_eq!(fs::read(data.path().join("member/member.etcd.1/snap/db")).unwrap(), b"earlier");
     let kept = exchange::kept_directories(own.wal().path(), snap.path());
-    assert_eq!(kept, ["member.etcd", "member.etcd.1"].map(|name| data.path().join(name)));
+    assert_eq!(kept, ["member.etcd", "member.etcd.1"].map(|name| data.path().join("member").join(name)));
+}
+
+#[test]
+fn a_trial_replaces_the_files_that_an_earlier_release_had_beside_member() {
+    let data = tempfile::tempdir().unwrap();
+    drop(begin(data.path(), None));
+    fs::rename(data.path().join("member/member.ringd"), data.path().join("member.ringd")).unwrap();
+
+    EtcdDir::open(data.path(), None).unwrap().begin_trial().unwrap();
+    assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1);
 }

@@ -100,7 +100,9 @@ fn describe(
         false => survey.version.to_string(),
     };
     let start = match takes_over {
-        true => "takes over at once as the only voter: the way back closes, and etcd's files are kept in member.etcd",
+        true => {
+            "takes over at once as the only voter: the way back closes, and etcd's files are kept in member/member.etcd"
+        }
         false if config.is_takeover_manual => "begins a trial: the way back stays open until `ringctl takeover`",
         false => {
             "begins a trial: the way back stays open until all members run ringd, unless the takeover has happened"
