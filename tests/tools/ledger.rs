@@ -41,3 +41,15 @@ fn each_file_counts_once_for_its_kind() {
         assert_eq!(ledger.bytes(kind), count * 8192, "{kind:?}");
     }
 }
+
+#[test]
+fn the_files_of_etcd_count_as_copies_in_a_trial() {
+    let scratch = scratch();
+    let [_, _, wal, snap] = ["wal", "snap", "member.ringd/wal", "member.ringd/snap"].map(|name| {
+        let directory = scratch.path().join("member").join(name);
+        fs::create_dir_all(&directory).expect("a directory");
+        fs::write(directory.join("file"), [1; 8192]).expect("a file");
+        FsMedium::open(&directory).expect("a directory")
+    });
+    assert_eq!(Ledger::measure(&wal, &snap).expect("a ledger").bytes(FileKind::Copies), 2 * 8192);
+}

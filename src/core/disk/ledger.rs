@@ -245,13 +245,15 @@ impl<M: Medium> Listing<'_, M> {
             self.add(kind, place, "", &own[place as usize], |entry| is_needed(entry) && entry.name != DATABASE_NAME);
         }
 
-        // In a trial, the directory `member` is etcd's.
+        // In a trial, `wal` and `snap` beside `member.ringd` are etcd's. 0.3.0 and 0.4.0 had that directory beside `member`, where
+        // it stays after a restore.
         let (snapshots, path) = (Place::Snapshots, self.media[1].path_of(""));
         let is_trial = Path::new(&path).parent().is_some_and(|member| member.ends_with("member.ringd"));
+        let others: &[&str] = if is_trial { &["wal", "snap", "member"] } else { &["member.ringd"] };
         let [beside, above] = ["../", "../../"].map(|path| self.entries(snapshots, path));
         self.add(FileKind::Copies, snapshots, "../", &beside, is_copy);
         self.add(FileKind::Copies, snapshots, "../../", &above, |entry| {
-            is_copy(entry) || is_trial && entry.name == "member"
+            is_copy(entry) || others.contains(&entry.name.as_str())
         });
         for place in Place::BOTH {
             self.add(FileKind::Copies, place, "", &own[place as usize], |entry| {
