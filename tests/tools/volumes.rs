@@ -200,3 +200,21 @@ fn a_failed_restore_of_the_server_can_be_repeated_with_another_file() {
     assert_has_key(&instance.data_dir, &[&flag("last.db")]);
     assert_has_key(&instance.data_dir, &[]);
 }
+
+#[test]
+fn a_restore_keeps_what_is_left_after_member_was_removed() {
+    let test = source(&[]);
+    let left = ["member.etcd/snap/db", "member.etcd.1/snap/db", "member.ringd/LOCK", "fixtures/peer/key.pem"];
+    let left = left.map(|name| test.path("data").join(name));
+    for file in &left {
+        fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
+        fs::write(file, "kept").expect("a file");
+    }
+
+    for (api, args) in COMMANDS {
+        succeed(test.command(PATIENT_RINGCTL, &[args, &["data"]].concat(), &[("ETCDCTL_API", api)]));
+        assert_has_key(&test.path("data"), &[]);
+        fs::remove_dir_all(test.path("data/member")).expect("a directory");
+    }
+    assert!(left.iter().all(|file| fs::read(file).is_ok_and(|content| content == b"kept")));
+}

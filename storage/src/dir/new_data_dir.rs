@@ -16,12 +16,14 @@ use rustix::fs::{FlockOperation, flock};
 use super::datadir::{self, DataDir, DataDirError, LOCK_NAME, io_error, name_owner};
 use super::incomplete::{self, MARKER_NAME, partial};
 use super::ownership::{create_subdirectory, parent};
+use crate::etcd::layout::{KEPT_NAME, OWN_NAME};
 use crate::io::fs::FsMedium;
 use crate::io::medium::Medium as _;
 use crate::log::format::Identity;
 
-/// The root of a new ext4 file system has this directory.
-const LOST_AND_FOUND: &str = "lost+found";
+/// Directories that stay when a script removes `member`, and that a restore leaves alone: that of every ext4 file system, the
+/// certificates of `--auto-tls`, and those of a trial or a takeover by 0.3.0 or 0.4.0. A dot and a suffix may follow.
+const UNRELATED: [&str; 4] = ["lost+found", "fixtures", OWN_NAME, KEPT_NAME];
 const SCRATCH_NAME: &str = "scratch";
 
 /// A data directory that is being written. It is removed when this value is dropped, unless it was published.
@@ -201,7 +203,8 @@ fn check_empty(directory: &Path, own: &[PathBuf]) -> Result<(), DataDirError> {
     let own: Vec<PathBuf> = own.iter().filter_map(|path| below(path, directory)).collect();
     let is_marked = incomplete::is_marked(directory);
     let is_expected = |name: &OsStr| {
-        [LOST_AND_FOUND, LOCK_NAME, MARKER_NAME].iter().any(|known| name == *known)
+        [LOCK_NAME, MARKER_NAME].iter().any(|known| name == *known)
+            || UNRELATED.iter().any(|known| name == *known || Path::new(name).file_stem() == Some(known.as_ref()))
             || own.iter().any(|path| path.starts_with(name))
             || is_marked && name.to_str().is_some_and(incomplete::is_written)
     };

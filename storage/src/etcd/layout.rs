@@ -15,9 +15,9 @@ use crate::io::fs::FsMedium;
 use crate::io::medium::Medium as _;
 
 /// Has ringd's files during a trial.
-pub(super) const OWN_NAME: &str = "member.ringd";
+pub(crate) const OWN_NAME: &str = "member.ringd";
 /// Has etcd's files after the exchange.
-pub(super) const KEPT_NAME: &str = "member.etcd";
+pub(crate) const KEPT_NAME: &str = "member.etcd";
 
 /// The directory of the log or of the snapshots.
 #[derive(Clone, Debug)]

@@ -21,7 +21,7 @@ pub mod foreign;
 pub mod hash;
 #[doc(hidden)]
 pub mod import;
-mod layout;
+pub(crate) mod layout;
 mod locks;
 #[doc(hidden)]
 pub mod notes;
