@@ -218,3 +218,17 @@ fn a_restore_keeps_what_is_left_after_member_was_removed() {
     }
     assert!(left.iter().all(|file| fs::read(file).is_ok_and(|content| content == b"kept")));
 }
+
+#[test]
+fn member_can_be_a_mount_point_that_a_script_has_emptied() {
+    const SCRIPT: &str = r#"mount --bind disk data/member && ! rm -rf data/member && exec "$@""#;
+    let test = source(&[]);
+    ["data/member", "disk", "view"].into_iter().for_each(|name| create_volume(&test.path(name), None));
+    symlink(test.path("disk"), test.path("view/member")).expect("a link");
+
+    for (api, args) in COMMANDS {
+        let unshare = ["--map-root-user", "--mount", "sh", "-c", SCRIPT, "sh", PATIENT_RINGCTL];
+        succeed(test.command("unshare", &[&unshare, args, &["data"]].concat(), &[("ETCDCTL_API", api)]));
+        assert_has_key(&test.path("view"), &[]);
+    }
+}

@@ -15,6 +15,8 @@ use crate::log::format::{
 use crate::snapshot::parse_snapshot_name;
 
 pub(crate) const MARKER_NAME: &str = "incomplete";
+/// The temporary name of `member`, and of the directory for temporary files inside it.
+pub(crate) const STAGED_NAME: &str = "member.partial";
 
 /// The temporary name of a directory.
 pub(crate) fn partial(directory: &Path) -> PathBuf {
@@ -31,8 +33,8 @@ pub(crate) fn find(data_dir: &Path, wal: &Path) -> Option<PathBuf> {
     }
 
     let root = if data_dir.exists() { data_dir.to_owned() } else { partial(data_dir) };
-    let staged = partial(&root.join("member"));
-    if staged.exists() {
+    let places = [root.join(STAGED_NAME), root.join("member").join(STAGED_NAME)];
+    if let Some(staged) = places.into_iter().find(|path| path.exists()) {
         return Some(staged);
     }
     let names = || FsMedium::open(wal).and_then(|wal| wal.list()).unwrap_or_default();

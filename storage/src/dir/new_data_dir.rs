@@ -3,7 +3,7 @@
 //! - A directory that exists is never renamed or replaced, and nothing is created next to it. So it may be a mount point or a
 //!   symbolic link, its parent may be read-only, and it keeps its owner and its mode.
 //! - The files are written to `member.partial`, which becomes `member` at the end. A data directory that doesn't exist yet has a
-//!   temporary name as well. A separate log directory has a marker instead.
+//!   temporary name as well. A separate log directory has a marker instead, and so have the directories in a `member` that exists.
 //! - After an error, everything is removed. After a crash, the next attempt removes what is left.
 
 use std::ffi::OsStr;
@@ -14,17 +14,17 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use super::datadir::{self, DataDir, DataDirError, LOCK_NAME, io_error, name_owner};
-use super::incomplete::{self, MARKER_NAME, partial};
+use super::incomplete::{self, MARKER_NAME, STAGED_NAME, partial};
 use super::ownership::{create_subdirectory, parent};
+use crate::etcd::foreign::DATABASE_NAME;
 use crate::etcd::layout::{KEPT_NAME, OWN_NAME};
 use crate::io::fs::FsMedium;
 use crate::io::medium::Medium as _;
-use crate::log::format::Identity;
+use crate::log::format::{Identity, OWNER_NAME};
 
 /// Directories that stay when a script removes `member`, and that a restore leaves alone: that of every ext4 file system, the
 /// certificates of `--auto-tls`, and those of a trial or a takeover by 0.3.0 or 0.4.0. A dot and a suffix may follow.
 const UNRELATED: [&str; 4] = ["lost+found", "fixtures", OWN_NAME, KEPT_NAME];
-const SCRATCH_NAME: &str = "scratch";
 
 /// A data directory that is being written. It is removed when this value is dropped, unless it was published.
 #[derive(Debug)]
@@ -41,8 +41,10 @@ struct Staging {
     target: PathBuf,
     /// Its name until it is complete.
     root: PathBuf,
-    /// The directory of a separate log, once it is marked.
-    marked_wal: Option<FsMedium>,
+    /// The name of `member` until it is complete.
+    member: PathBuf,
+    /// The directories that keep their names, once they are marked.
+    marked: Vec<FsMedium>,
     /// The directories that didn't exist, inner ones first.
     created: Vec<PathBuf>,
     is_published: bool,
@@ -67,43 +69,56 @@ impl NewDataDir {
     fn begin(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         let target = destination(data_dir);
         let root = if target.exists() { target.clone() } else { partial(&target) };
-        let member = partial(&root.join("member"));
-        let wal = wal_dir.map(|wal| match (below(wal, &target.join("member")), below(wal, &target)) {
+        let (published, staged) = (target.join("member"), root.join(STAGED_NAME));
+        let is_in_place = published.is_dir();
+        let member = if is_in_place { published.clone() } else { staged.clone() };
+        let wal = wal_dir.map(|wal| match (below(wal, &published), below(wal, &target)) {
             (Some(inner), _) => member.join(inner),
             (None, Some(inner)) => root.join(inner),
             (None, None) => destination(wal),
         });
 
         // The directories may contain each other, and what an earlier attempt has left.
-        let mut own = vec![target.clone(), member.clone()];
-        own.extend(wal.clone());
-        check_empty(data_dir, &own)?;
-        wal_dir.map_or(Ok(()), |wal| check_empty(wal, &own))?;
+        let parts = [member.join("wal"), member.join("snap")];
+        let mut own = vec![target.clone(), staged, member.join(STAGED_NAME)];
+        own.extend(parts.iter().chain(&wal).cloned());
+        own.extend(incomplete::is_marked(&parts[1]).then(|| parts[1].join(DATABASE_NAME)));
+        check_empty(data_dir, data_dir, &own)?;
+        if is_in_place {
+            [&member].into_iter().chain(&parts).try_for_each(|inner| check_empty(data_dir, inner, &own))?;
+            // A member has used the directory, and its log may be on another disk.
+            let is_attempt = member.join(STAGED_NAME).exists() || incomplete::is_marked(&parts[1]);
+            if member.join(LOCK_NAME).exists() && !is_attempt {
+                return Err(not_empty(data_dir, "member".as_ref()));
+            }
+        }
+        wal_dir.map_or(Ok(()), |wal| check_empty(wal, wal, &own))?;
         if root != target {
             own.push(root.join("member"));
-            check_empty(&root, &own)?;
+            check_empty(&root, &root, &own)?;
         }
 
-        let ancestors = [Some(&root), wal.as_ref()].into_iter().flatten().flat_map(|path| path.ancestors());
+        let ancestors = parts.iter().chain(&wal).flat_map(|path| path.ancestors());
         let mut created: Vec<PathBuf> = ancestors.filter(|path| !path.exists()).map(Path::to_owned).collect();
         created.sort_by(|one, other| other.cmp(one));
         datadir::create(&root, None)?;
         let lock = lock(&root, data_dir)?;
-        if root != target && datadir::is_locked(&root.join("member").join(LOCK_NAME)) {
+        if datadir::is_locked(&root.join("member").join(LOCK_NAME)) {
             return Err(DataDirError::Locked { directory: root, pid: None });
         }
 
-        let mut staging = Staging { target, root, marked_wal: None, created, is_published: false, _lock: lock };
-        staging.remove_members()?;
-        let directory = DataDir::open_member(&staging.root, member.clone(), wal.as_deref())?;
-        if let Some(path) = &wal {
-            let wal = directory.wal();
-            incomplete::discard(wal).and_then(|()| incomplete::mark(wal)).map_err(io_error("write to", path))?;
-            staging.marked_wal = Some(wal.clone());
-        }
-
-        let scratch = member.join(SCRATCH_NAME);
+        let mut staging =
+            Staging { target, root, member, marked: Vec::new(), created, is_published: false, _lock: lock };
+        staging.remove_temporary()?;
+        let scratch = staging.scratch();
         create_subdirectory(&scratch).map_err(io_error("create", &scratch))?;
+        let directory = DataDir::open_member(&staging.root, staging.member.clone(), wal.as_deref())?;
+
+        let staying = [(is_in_place || wal.is_some()).then(|| directory.wal()), is_in_place.then(|| directory.snap())];
+        for part in staying.into_iter().flatten() {
+            discard(part).and_then(|()| incomplete::mark(part)).map_err(io_error("write to", part.path()))?;
+            staging.marked.push(part.clone());
+        }
         Ok(Self { directory, staging })
     }
 
@@ -115,19 +130,21 @@ impl NewDataDir {
     /// An unused path on the same disk for a temporary file or directory. It is removed at the end.
     #[must_use]
     pub fn scratch_path(&self, name: &str) -> PathBuf {
-        self.staging.member().join(SCRATCH_NAME).join(name)
+        self.staging.scratch().join(name)
     }
 
     /// Makes the directory usable for the member `owner`. The caller must have synced all files.
     pub fn publish(mut self, owner: &Identity) -> Result<(), DataDirError> {
-        let (staged, member) = (self.staging.member(), self.staging.root.join("member"));
-        let scratch = staged.join(SCRATCH_NAME);
+        let (staged, member) = (self.staging.member.clone(), self.staging.root.join("member"));
+        let scratch = self.staging.scratch();
         fs::remove_dir_all(&scratch).map_err(io_error("remove", &scratch))?;
         sync(&staged.join("snap"))?;
         self.directory.write_owner(owner)?;
 
         let Staging { target, root, is_published, .. } = &mut self.staging;
-        fs::rename(&staged, &member).map_err(io_error("rename to", &member))?;
+        if staged != member {
+            fs::rename(&staged, &member).map_err(io_error("rename to", &member))?;
+        }
         *is_published = root == target;
         sync(root)?;
         if root != target {
@@ -140,15 +157,17 @@ impl NewDataDir {
 }
 
 impl Staging {
-    fn member(&self) -> PathBuf {
-        partial(&self.root.join("member"))
+    /// The directory for temporary files. Its name keeps a member from starting before the marked directories have files.
+    fn scratch(&self) -> PathBuf {
+        self.member.join(STAGED_NAME)
     }
 
-    /// Removes the files of this or an earlier attempt from the data directory.
-    fn remove_members(&self) -> Result<(), DataDirError> {
+    /// Removes the temporary directories of this or an earlier attempt.
+    fn remove_temporary(&self) -> Result<(), DataDirError> {
         // An attempt may have ended between its two renames.
         let renamed = (self.root != self.target).then(|| self.root.join("member"));
-        let mut found = renamed.into_iter().chain([self.member()]).filter(|path| path.exists());
+        let mut found =
+            renamed.into_iter().chain([self.root.join(STAGED_NAME), self.scratch()]).filter(|path| path.exists());
         found.try_for_each(|path| fs::remove_dir_all(&path).map_err(io_error("remove", &path)))
     }
 }
@@ -160,15 +179,27 @@ impl Drop for Staging {
             return;
         }
 
-        if let Some(wal) = self.marked_wal.take() {
-            let _ = incomplete::discard(&wal).and_then(|()| wal.remove(LOCK_NAME));
+        // Before the first marker, these files may belong to a member that has just started.
+        if !self.marked.is_empty() {
+            let _ = [OWNER_NAME, LOCK_NAME].map(|name| fs::remove_file(self.member.join(name)));
         }
-        let _ = self.remove_members();
+        for part in self.marked.drain(..) {
+            let _ = discard(&part).and_then(|()| part.remove(LOCK_NAME));
+        }
+        let _ = self.remove_temporary();
         let temporary = (self.root != self.target).then_some(&self.root);
         for directory in temporary.into_iter().chain(&self.created) {
             let _ = fs::remove_dir(directory);
         }
     }
+}
+
+/// Like [`incomplete::discard`], and also removes the file of [`DataDir::leave_copy`].
+fn discard(directory: &FsMedium) -> io::Result<()> {
+    if incomplete::is_marked(directory.path()) && directory.path().join(DATABASE_NAME).is_file() {
+        directory.remove(DATABASE_NAME)?;
+    }
+    incomplete::discard(directory)
 }
 
 /// The path at which a directory is or will be. It differs from `path` for a symbolic link to a missing directory.
@@ -194,7 +225,8 @@ fn below(inner: &Path, outer: &Path) -> Option<PathBuf> {
 }
 
 /// Checks that a directory is missing or has no data. It may contain the paths `own`, and the files of an incomplete log.
-fn check_empty(directory: &Path, own: &[PathBuf]) -> Result<(), DataDirError> {
+/// The error is about `given`, which is that directory or contains it.
+fn check_empty(given: &Path, directory: &Path, own: &[PathBuf]) -> Result<(), DataDirError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(io_error("open", directory))?,
@@ -211,11 +243,16 @@ fn check_empty(directory: &Path, own: &[PathBuf]) -> Result<(), DataDirError> {
     for entry in entries {
         let name = entry.map_err(io_error("list", directory))?.file_name();
         if !is_expected(&name) {
-            let why = format!("it is not empty: move {name:?} away, or choose another directory");
-            return Err(io_error("write to", directory)(io::Error::new(io::ErrorKind::DirectoryNotEmpty, why)));
+            let name = directory.strip_prefix(given).ok().and_then(|inner| inner.iter().next()).unwrap_or(&name);
+            return Err(not_empty(given, name));
         }
     }
     Ok(())
+}
+
+fn not_empty(directory: &Path, name: &OsStr) -> DataDirError {
+    let why = format!("it is not empty: move {name:?} away, or choose another directory");
+    io_error("write to", directory)(io::Error::new(io::ErrorKind::DirectoryNotEmpty, why))
 }
 
 /// Locks the directory itself, so that no file remains in it.
@@ -242,7 +279,7 @@ mod tests {
 
     const OWNER: Identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(2) };
     /// The data directory, the log directory, and the directories that exist before.
-    const LAYOUTS: [(&str, Option<&str>, &[&str]); 12] = [
+    const LAYOUTS: [(&str, Option<&str>, &[&str]); 16] = [
         ("a/data/", None, &[]),
         ("data", None, &["data/lost+found"]),
         ("link", None, &["data"]),
@@ -255,6 +292,10 @@ mod tests {
         ("data", Some("data"), &["data"]),
         ("data", Some("data/../wal"), &["data"]),
         ("wal/data", Some("wal"), &[]),
+        ("data", None, &["data/member/lost+found"]),
+        ("data", None, &["data/member/wal/lost+found", "data/member/snap"]),
+        ("data", Some("wal"), &["data/member"]),
+        ("data", Some("data/member/wal"), &["data/member/wal/lost+found"]),
     ];
 
     fn paths_below(directory: &Path) -> Vec<PathBuf> {
@@ -309,10 +350,7 @@ mod tests {
             write_log(new.directory());
             new.publish(&OWNER).unwrap();
             let left = format!("{:?}", paths_below(scratch)).replace(scratch.to_str().unwrap(), "");
-            assert!(
-                !left.contains(".partial") && !left.contains(MARKER_NAME) && !left.contains(SCRATCH_NAME),
-                "{left}"
-            );
+            assert!(!left.contains(".partial") && !left.contains(MARKER_NAME), "{left}");
             assert!(DataDir::open(data, wal).unwrap().has_owner());
             assert!(scratch.join("link").is_symlink());
 
