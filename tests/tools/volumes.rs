@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 
 use ringd_testkit::{Instance, Server, free_port, wait_until};
 
+use super::archiving::stop;
 use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, ringctl_with};
 
 const NOBODY: u32 = 65_534;
@@ -231,4 +232,20 @@ fn member_can_be_a_mount_point_that_a_script_has_emptied() {
         succeed(test.command("unshare", &[&unshare, args, &["data"]].concat(), &[("ETCDCTL_API", api)]));
         assert_has_key(&test.path("view"), &[]);
     }
+}
+
+#[test]
+fn the_directories_that_root_creates_belong_to_the_owner_of_their_parent() {
+    let test = source(&[]);
+    let run = |api, args: &[&str]| succeed(test.command(PATIENT_RINGCTL, args, &[("ETCDCTL_API", api)]));
+    create_volume(&test.path("home"), Some(NOBODY));
+    for (number, (api, args)) in COMMANDS.into_iter().enumerate() {
+        run(api, &[args, &[&format!("home/{number}/data")]].concat());
+    }
+    run("3", &["snapshot", "restore", "last.db", "--data-dir=home/data", "--wal-dir=home/logs/wal"]);
+
+    let mut instance = Instance::at(&test.path("home/server"));
+    instance.flags = vec![format!("--ringd-archive-dir={}", test.path("home/archive").display())];
+    stop(instance.start());
+    assert_belongs_to(&test.path("home"), NOBODY);
 }

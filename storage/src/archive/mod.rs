@@ -19,11 +19,10 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::dir::ownership::create_subdirectory;
-use crate::dir::private;
+use crate::dir::ownership::{create_file, create_subdirectory};
 use crate::ids::SegmentSeq;
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::StoredFile as _;
@@ -69,10 +68,6 @@ impl SourceDir {
 fn source_dirs(wal: &Path, snap: &Path) -> [SourceDir; 2] {
     // Segments are archived first, so that the archive has the log that belongs to a snapshot.
     [SourceDir::new(wal, true), SourceDir::new(snap, false)]
-}
-
-fn create_dir(directory: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
 /// Gives each finished file a second name, so that the file still exists when the member removes its own name.
@@ -197,7 +192,7 @@ impl ArchiveCopier {
             }
 
             let target = self.target.join(if dir.has_segments { "wal" } else { "snap" });
-            create_dir(&target)?;
+            create_subdirectory(&target)?;
             let seq = |name: &String| parse_segment_name(name).map(|(seq, _)| seq);
             let mut newest = dir.names(&target)?.last().and_then(seq);
             for name in names {
@@ -262,11 +257,11 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
     let copied = File::open(source).and_then(|mut from| {
         // The copy isn't checked, so it must not come from pages that were read while the log wrote them.
         FsFile::new(from.try_clone()?).forget_cache();
-        let mut to = private::create(&partial)?;
+        let mut to = create_file(&partial)?;
         match io::copy(&mut from, &mut to) {
             // A damaged value must not keep this snapshot and all later ones out of the archive.
             Err(error) if is_snapshot && snapshot::is_bad_sector(&error) => {
-                snapshot::copy_file(&FsFile::new(from), &FsFile::new(private::create(&partial)?))
+                snapshot::copy_file(&FsFile::new(from), &FsFile::new(create_file(&partial)?))
             }
             copied => copied.and_then(|_| to.sync_all()),
         }

@@ -11,9 +11,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::pieces::{self, Piece};
-use super::{ArchiveCopier, Gap, ID_NAME, create_dir, expiry, remove};
+use super::{ArchiveCopier, Gap, ID_NAME, expiry, remove};
 use crate::dir::datadir::LOCK_NAME;
-use crate::dir::private;
+use crate::dir::ownership::{create_file, create_subdirectory};
 use crate::ids::{SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
@@ -53,8 +53,8 @@ impl ArchiveWriter {
             return Err(io::Error::other("it is a data directory: set --ringd-archive-dir to a new directory"));
         }
 
-        create_dir(&self.wal)?;
-        create_dir(&self.snap)?;
+        create_subdirectory(&self.wal)?;
+        create_subdirectory(&self.snap)?;
         if !self.is_continued_by_member()? {
             return Err(io::Error::other(
                 "it has a log that this member doesn't continue, such as that of another member or from before a restore: \
@@ -220,7 +220,7 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Creates a file that gets its name when it is durable. The temporary name is always the same, so crashes leave at most one.
 fn publish(directory: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let partial = directory.join(format!("next{TEMPORARY_SUFFIX}"));
-    let mut file = private::create(&partial)?;
+    let mut file = create_file(&partial)?;
     write(&mut file).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&partial)))?;
 
     fs::rename(&partial, directory.join(name))?;

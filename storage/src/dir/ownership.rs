@@ -9,6 +9,8 @@ use std::path::Path;
 
 use rustix::thread::{CapabilitySet, capabilities};
 
+use super::private::FILE_MODE;
+
 /// As in etcd.
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -52,19 +54,29 @@ pub fn give(file: &File, ownership: Option<Ownership>) {
     }
 }
 
-/// Creates a directory inside a data directory, with its missing parents.
+/// Creates a private file for the owner of its directory. An earlier one is removed, because it may be a link to any file.
+#[doc(hidden)]
+pub fn create_file(path: &Path) -> io::Result<File> {
+    let _ = std::fs::remove_file(path);
+    let file = File::options().write(true).create_new(true).mode(FILE_MODE).open(path)?;
+    give(&file, Ownership::inside_path(parent(path)));
+    Ok(file)
+}
+
+/// Creates a directory and its missing parents, for the owner of the closest parent that exists.
 pub fn create_subdirectory(path: &Path) -> io::Result<()> {
-    let existing = path.ancestors().find(|ancestor| ancestor.is_dir());
-    create_directory(path, existing.and_then(Ownership::inside_path))
+    create_directory(path, None)
 }
 
 /// Creates a directory and its missing parents with mode 700, and makes their names durable. Existing ones don't change.
+/// Without `ownership`, each one gets the owner of its parent.
 pub(crate) fn create_directory(path: &Path, ownership: Option<Ownership>) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     create_directory(parent(path), ownership)?;
 
+    let ownership = ownership.or_else(|| Ownership::inside_path(parent(path)));
     match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
         // Another process has created it at the same time.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}

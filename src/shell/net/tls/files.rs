@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 use ringd_input::{pem, why_no_pem};
-use ringd_storage::dir::private;
+use ringd_storage::dir::ownership::{create_file, create_subdirectory};
 use ringd_trust::Trust;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -464,9 +464,9 @@ fn make_certificate(dir: &Path, hosts: Vec<String>, years: Option<u64>) -> Resul
         vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth, rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     let write = || {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        create_subdirectory(dir)?;
         let put = |name: &str, text: String| {
-            let mut file = private::create(&dir.join(name))?;
+            let mut file = create_file(&dir.join(name))?;
             io::Write::write_all(&mut file, text.as_bytes())?;
             file.sync_all()
         };
