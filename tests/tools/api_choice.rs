@@ -281,3 +281,18 @@ fn log_shows_why_the_server_has_no_history() {
         assert!(code != Some(0) && errors.contains("--ringd-key-history"), "{errors}");
     }
 }
+
+#[test]
+fn a_restore_of_a_file_names_the_command_for_snapshots() {
+    let test = ToolTest::new();
+    std::fs::write(test.path("monday"), "").expect("a file");
+    for api in ["", "2", "3"] {
+        let has_hint = |args: &[&str]| {
+            let output = test.command(&*RINGCTL, args, &[("ETCDCTL_API", api)]).output().expect("ringctl runs");
+            text(&output.stderr).contains("`ringctl snapshot restore FILE`")
+        };
+        assert!(has_hint(&["restore", "backup.db"]) && has_hint(&["restore", "--name=a", "backup.db"]), "{api}");
+        assert!(has_hint(&["restore", "monday", "--data-dir=new"]), "{api}");
+        assert!(!has_hint(&["restore", "key"]) && !has_hint(&["snapshot", "restore", "backup.db"]), "{api}");
+    }
+}

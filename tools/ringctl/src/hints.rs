@@ -9,6 +9,10 @@ use ringd_input::flaw;
 pub const V2_IS_OFF: &str = "The v2 API is off at this endpoint (--enable-v2=false), and this command needs it. The commands \
     of API 3 for keys are put, get, del and watch.";
 
+/// Follows the error in scripts as well.
+pub const RESTORE_OF_FILE: &str = "`restore` undoes changes of keys in a running cluster. To create a data directory from a \
+    snapshot, use `ringctl snapshot restore FILE`.";
+
 /// Texts in errors of the v2 API, and the hint for each. The first match counts, so the reasons of servers precede texts of the
 /// client.
 const V2_HINTS: &[(&[&str], &str)] = &[

@@ -31,7 +31,7 @@ mod undo;
 mod v2;
 mod v3;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 
@@ -64,6 +64,23 @@ pub fn main() -> ExitCode {
     if program.ends_with("etcdutl") {
         return ExitCode::from(v3::run(&ETCDUTL, &args));
     }
+
+    let exit = run(args.clone());
+    if exit != ExitCode::SUCCESS && is_restore_of_file(&args) {
+        eprintln(hints::RESTORE_OF_FILE);
+    }
+    exit
+}
+
+/// Whether the command is `restore`, and its key looks like a snapshot.
+fn is_restore_of_file(args: &[Arg]) -> bool {
+    let (line, _) = v3::parse(&APIS, args);
+    // The parser stops at an option that only `snapshot restore` has, which may precede the file.
+    matches!(line.path[..], [command] if command.name == "restore")
+        && (args.iter().any(|arg| arg.ends_with(".db")) || line.args.iter().any(|arg| Path::new(arg).is_file()))
+}
+
+fn run(args: Vec<Arg>) -> ExitCode {
     let api = input::variable(API_VARIABLE).unwrap_or_default();
     match api.as_str() {
         "" | "2" => {}
