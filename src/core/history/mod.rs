@@ -5,6 +5,8 @@
 //!
 //! It may use `raft`, `cluster`, `state`, `v2`, `v3` and `etcd`.
 
+#[doc(hidden)]
+pub mod age;
 pub mod change;
 pub mod describe;
 mod describe_etcd;

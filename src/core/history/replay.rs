@@ -614,6 +614,18 @@ impl<M: Medium> LogHistory<M> {
         Ok(history)
     }
 
+    /// Applies all entries. Long values stay in the snapshot files, because they may exceed the memory.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    #[doc(hidden)]
+    pub fn newest_with_files(wal: &M, snap: M) -> Result<Self, HistoryError> {
+        let newest = Some(PointInTime::Time(UnixNanos::MAX));
+        let mut history = Self::open_in_background(wal, snap, newest, Rc::new(|| true))?;
+        while history.next(None)?.is_some() {}
+        Ok(history)
+    }
+
     /// The member to which the log belongs.
     pub fn identity(&self) -> Identity {
         self.log.identity()

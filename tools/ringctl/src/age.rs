@@ -3,78 +3,23 @@
 use std::path::Path;
 
 use ringd_cli::point;
+use ringd_core::history::age::{describe_age, end_time};
 use ringd_core::history::moment::describe_time;
 use ringd_core::history::replay::PointInTime;
-use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::log::log_reader::LogReader;
-use ringd_storage::log::record::{EntryKind, Record};
-use ringd_storage::payload::command::{Command, Proposal};
-
-/// The last write is sought in this number of segments.
-const SEGMENTS_MAX: usize = 2;
-
-/// The times of the last write of a key, and of the last proposal of any kind.
-#[derive(Default)]
-struct LastTimes {
-    write: Option<UnixNanos>,
-    any: Option<UnixNanos>,
-}
 
 /// Sentences about the state after the entry `last`, which is the result of `--at`.
 pub fn of_state(wal: &Path, last: RaftIndex, at: Option<PointInTime>) -> Vec<String> {
     let Ok(wal) = FsMedium::open(wal).map(|wal| wal.with_history()) else { return Vec::new() };
-    let time = |time| describe_time(time, point::now());
-    let age = match last_times(&wal, last) {
-        LastTimes { write: Some(write), .. } => format!("the last write in this state is from {}", time(write)),
-        LastTimes { any: Some(any), .. } => {
-            format!("this state is from {}, and its log shows no write of a key", time(any))
-        }
-        LastTimes { .. } => "the age of this state is unknown, because its log has no entry with a time".to_owned(),
-    };
+    let age = describe_age(&wal, last, point::now());
     [age].into_iter().chain(warning_about_end(&wal, at).map(|warning| format!("warning: {warning}"))).collect()
 }
 
 /// A log doesn't show whether its cluster has become idle, or whether the later entries were never copied.
 pub fn warning_about_end(wal: &FsMedium, at: Option<PointInTime>) -> Option<String> {
     let Some(PointInTime::Time(wanted)) = at else { return None };
-    let end = last_times(wal, RaftIndex::new(u64::MAX - 1)).any.filter(|end| *end < wanted)?;
+    let end = end_time(wal).filter(|end| *end < wanted)?;
     let end = describe_time(end, point::now());
     Some(format!("the log ends at {end}, before the time of --at. If the cluster has written since, that is missing"))
-}
-
-fn last_times(wal: &FsMedium, last: RaftIndex) -> LastTimes {
-    let (mut times, mut covered) = (LastTimes::default(), RaftIndex::new(last.get().saturating_sub(1)));
-    for _ in 0..SEGMENTS_MAX {
-        let Ok(mut log) = LogReader::open(wal.clone(), covered) else { break };
-        covered = RaftIndex::new(log.first_raft_index().get().saturating_sub(2));
-
-        let mut is_done = false;
-        while !is_done {
-            let step = log.read_frame(&mut |record| match record {
-                Record::Entry(entry) if entry.index > last => is_done = true,
-                Record::Entry(entry) if entry.kind == EntryKind::Normal => times.add(entry.data),
-                _ => {}
-            });
-            is_done |= !step.is_ok_and(|step| step.is_more());
-        }
-        if times.write.is_some() {
-            break;
-        }
-    }
-    times
-}
-
-impl LastTimes {
-    fn add(&mut self, proposal: &[u8]) {
-        let Ok(Proposal { at, command, .. }) = Proposal::decode(proposal) else { return };
-        let time = Some(at).filter(|at| *at != UnixNanos::ZERO);
-        self.any = time.or(self.any);
-        if matches!(
-            command,
-            Command::Keys(_) | Command::V3(_) | Command::V3By { .. } | Command::Etcd(_) | Command::Align(_)
-        ) {
-            self.write = time.or(self.write);
-        }
-    }
 }

@@ -1,10 +1,8 @@
 //! The state of a data directory at a moment in its history.
 
 use std::path::Path;
-use std::rc::Rc;
 
 use ringd_core::history::replay::{HistoryError, LogHistory, PointInTime};
-use ringd_storage::ids::UnixNanos;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::walk::WalkError;
 
@@ -36,12 +34,7 @@ pub fn replay_until(
 
 /// The newest state, whose long values stay in the snapshot files, because they may exceed the memory.
 pub fn newest_state_with_files(wal: &Path, snap: &Path) -> Result<LogHistory<FsMedium>, HistoryError> {
-    read(wal, snap, |wal, snap| {
-        let newest = Some(PointInTime::Time(UnixNanos::MAX));
-        let mut history = LogHistory::open_in_background(wal, snap, newest, Rc::new(|| true))?;
-        while history.next(None)?.is_some() {}
-        Ok(history)
-    })
+    read(wal, snap, LogHistory::newest_with_files)
 }
 
 fn read(
