@@ -118,6 +118,7 @@ pub mod tools {
 
     mod api_choice;
     mod archive;
+    mod archive_restore;
     mod backup;
     mod change_index;
     mod damaged_values;

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use ringd_storage::etcd::import::InitialMember;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
@@ -255,26 +256,41 @@ impl Replay {
         now: UnixNanos,
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
+        let own = MemberRecord { id: identity.member, name, peer_urls: Vec::new(), client_urls: Vec::new() };
+        let marker = SnapshotMarker { index: self.machine.applied, term: self.machine.applied_term };
+        self.write_first_state(value_files, &InitialMember { identity, members: &[own], now }, marker, snap)
+    }
+
+    fn write_first_state<M: Medium>(
+        &mut self,
+        value_files: BTreeMap<u32, M::File>,
+        &InitialMember { identity, members, now }: &InitialMember<'_>,
+        marker: SnapshotMarker,
+        snap: M,
+    ) -> Result<SnapshotMeta, SnapshotError> {
         let machine = &mut self.machine;
         // The copy has no etcd members, but keeps the protection of a cluster from etcd.
         if machine.origin.is_some() {
             machine.apply_takeover(machine.applied, false);
         }
 
+        let mut voters: Vec<MemberId> = members.iter().map(|member| member.id).collect();
+        voters.sort_unstable();
         let meta = SnapshotMeta {
             identity,
-            marker: SnapshotMarker { index: machine.applied, term: machine.applied_term },
+            marker,
             etcd_index: machine.store.index(),
-            voters: vec![identity.member],
+            voters,
             learners: Vec::new(),
             items: 0,
             base: None,
             created: now,
         };
         let mut piece = Vec::new();
-        let own = MemberRecord { id: identity.member, name, peer_urls: Vec::new(), client_urls: Vec::new() };
-        let id = own.id.get().to_be_bytes();
-        push_item(&mut piece, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&own, out));
+        for member in members {
+            let id = member.id.get().to_be_bytes();
+            push_item(&mut piece, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(member, out));
+        }
         machine.auth.write_items(&mut piece);
         if let Some(origin) = &machine.origin {
             push_item(&mut piece, &[&[ItemClass::Origin as u8]], |out| codec::encode_into(origin, out));
@@ -648,6 +664,20 @@ impl<M: Medium> LogHistory<M> {
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
         self.replay.write_copy_with(self.value_files.clone(), identity, name, now, snap)
+    }
+
+    /// Like [`Self::write_copy`], for a cluster with any number of voters, whose log begins after `marker`.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    #[doc(hidden)]
+    pub fn write_first_state(
+        &mut self,
+        initial: &InitialMember<'_>,
+        marker: SnapshotMarker,
+        snap: M,
+    ) -> Result<SnapshotMeta, SnapshotError> {
+        self.replay.write_first_state(self.value_files.clone(), initial, marker, snap)
     }
 
     /// Writes a snapshot of the current state without the `erased` history, from which the later entries can be replayed.

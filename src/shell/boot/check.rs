@@ -8,13 +8,12 @@ use std::path::Path;
 
 use ringd_input::visible;
 use ringd_storage::dir::datadir::{DataDir, examine, warn_of_access};
-use ringd_storage::etcd::exchange;
-use ringd_storage::etcd::{file, foreign};
+use ringd_storage::etcd::{exchange, foreign};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::recover::holds_wal;
 use rustix::fs::{Access, access};
 
-use super::{directory, etcd, peer_urls, role};
+use super::{directory, etcd, peer_urls, restore, role};
 use crate::config::container::PROXY_HAS_NO_USERS;
 use crate::config::flags::{SettingSource, shown_value};
 use crate::config::joining::{Joining, ProxyMode};
@@ -218,8 +217,7 @@ fn problems(config: &Config) -> Vec<String> {
     }
 
     if let Some(path) = config.restore_from.as_deref().filter(|_| !has_log(config)) {
-        let opened = file::open(path, file::is_database(path));
-        problems.extend(opened.err().map(|error| format!("cannot restore from {error}")));
+        problems.extend(restore::problem(path, config).map(|error| error.to_string()));
     }
     problems.extend(config.peer_secret_file.as_deref().and_then(|path| peer_secret::read(path).err()));
 

@@ -1,6 +1,8 @@
 //! Prepares the start: determines the role of the process and its cluster, opens the data directory, and recovers the
 //! node.
 
+mod archive_choice;
+mod archived_log;
 pub mod bootstrap;
 pub mod check;
 pub(crate) mod directory;

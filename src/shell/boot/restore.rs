@@ -1,30 +1,41 @@
-//! Restores a snapshot or database of etcd at the first start of a new cluster (`--ringd-restore-from`).
+//! Restores a snapshot, a database of etcd or an archive at the first start of a new cluster (`--ringd-restore-from`).
 //!
 //! 1. All initial members must restore the same file. The hash of the file is a part of the cluster token, so members
 //!    with different files have different IDs and reject each other. Otherwise they would replicate the same log on top
 //!    of different states.
-//! 2. The data directory is marked as incomplete until the log refers to the restored state. After an interruption, a start
+//! 2. The archives of a cluster end at different entries, so the token only includes the ID of that cluster. One member restores
+//!    its archive, and the others must get the state from it.
+//! 3. The data directory is marked as incomplete until the log refers to the restored state. After an interruption, a start
 //!    with the flag begins again, also with another file, and a start without the flag fails.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringd_storage::dir::datadir::{DataDir, DataDirError};
 use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile};
 use ringd_storage::etcd::import::{self, InitialMember};
+use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::recover::Recovered;
+use ringd_storage::payload::MemberRecord;
 
-use super::StartError;
-use super::identity;
+use super::archived_log::ArchivedLog;
+use super::{StartError, archive_choice, identity};
 use crate::config::ClusterState;
 use crate::config::server::Config;
 use crate::shell::host::clock;
 
-/// An open snapshot or database file of etcd that is to be restored.
-pub struct EtcdRestore {
-    /// The settings, with a cluster token that includes the hash of the file.
+/// An open file or archive that is to be restored.
+pub struct Restore {
+    /// The settings, with a cluster token that identifies the source.
     pub config: Config,
-    file: Arc<EtcdFile<FsFile>>,
+    source: Arc<Source>,
+}
+
+enum Source {
+    File(PathBuf, EtcdFile<FsFile>),
+    Archive(ArchivedLog),
 }
 
 /// Removes the files of an interrupted restore, if this start repeats it.
@@ -38,11 +49,16 @@ pub fn discard_interrupted(config: &Config) -> Result<(), DataDirError> {
     }
 }
 
-/// Opens the file, if one is configured and this member has no data yet.
+/// Returns the reason why `path` can't be restored, if there is one. This blocks.
+pub fn problem(path: &Path, config: &Config) -> Option<StartError> {
+    Source::open(path, config.archive_dir.as_deref()).err().map(StartError::Restore)
+}
+
+/// Opens the file or the archive, if one is configured and this member has no data yet.
 ///
 /// # Errors
-/// [`StartError::Restore`] if the file is invalid, and [`StartError::Config`] if this member is to join a cluster.
-pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<EtcdRestore>, StartError> {
+/// [`StartError::Restore`] if it is invalid, and [`StartError::Config`] if a member with a file is to join a cluster.
+pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Restore>, StartError> {
     let Some(path) = config.restore_from.clone() else { return Ok(None) };
     if directory.has_owner() {
         tracing::info!("ignoring --ringd-restore-from, because this member already has data");
@@ -51,51 +67,88 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Et
     if config.initial_cluster_state == ClusterState::Existing {
         let text = "--ringd-restore-from only works for a new cluster, but --initial-cluster-state is existing: a member \
                     that joins a cluster gets all data from the others";
+        // A member that was added to the lost cluster has this state among its usual flags.
+        if path.is_dir() {
+            tracing::warn!("{text}");
+            return Ok(None);
+        }
         return Err(StartError::Config(text.to_owned()));
     }
+
     tracing::info!("reading {}", path.display());
-    let read = move || file::open(&path, file::is_database(&path));
-    let file = glommio::executor().spawn_blocking(read).await.map_err(|error| {
-        let hint = match error.fault {
-            EtcdFault::NoHash => {
-                ". A database may lack writes that are only in etcd's log: save a snapshot of the running etcd with \
-                 `etcdctl snapshot save FILE`, and restore that file"
-            }
-            _ => "",
-        };
-        StartError::Restore(format!("{error}{hint}"))
-    })?;
+    let own_archive = config.archive_dir.clone();
+    let read = move || Source::open(&path, own_archive.as_deref());
+    let source = glommio::executor().spawn_blocking(read).await.map_err(StartError::Restore)?;
     directory.mark_incomplete()?;
 
-    let initial_cluster_token = file.token(&config.initial_cluster_token);
-    Ok(Some(EtcdRestore { config: Config { initial_cluster_token, ..config.clone() }, file: Arc::new(file) }))
+    let initial_cluster_token = source.token(&config.initial_cluster_token);
+    let restore = Restore { config: Config { initial_cluster_token, ..config.clone() }, source: Arc::new(source) };
+    if let Some(end) = restore.archive_end() {
+        tracing::info!("the archive ends at raft index {end}");
+    }
+    Ok(Some(restore))
 }
 
-impl EtcdRestore {
-    /// Writes the state of the file as a snapshot, and refers to it in the empty log. The caller must recover the log
-    /// again.
+impl Restore {
+    /// The last entry of the archive. `None` for a file.
+    pub fn archive_end(&self) -> Option<RaftIndex> {
+        match &*self.source {
+            Source::File(..) => None,
+            Source::Archive(log) => Some(log.end.index),
+        }
+    }
+
+    /// Writes the state as a snapshot, and refers to it in the empty log. The caller must recover the log again.
     ///
     /// # Errors
-    /// [`StartError::Restore`].
+    /// [`StartError::Restore`] and [`StartError::Bootstrap`].
     pub async fn begin(&self, snapshots: &FsMedium, recovered: &mut Recovered<FsMedium>) -> Result<(), StartError> {
-        let path = self
-            .config
-            .restore_from
-            .as_ref()
-            .expect("the flag is set, because the file was opened")
-            .display()
-            .to_string();
-        let failed = |why: String| StartError::Restore(format!("{path}: {why}"));
-
-        let (file, snapshots, identity) = (Arc::clone(&self.file), snapshots.clone(), recovered.identity);
+        let (source, snapshots, identity) = (Arc::clone(&self.source), snapshots.clone(), recovered.identity);
         let members = identity::initial_members(&self.config);
         let written = glommio::executor().spawn_blocking(move || {
-            let members: Vec<_> = members.iter().map(|member| member.record()).collect();
-            import::write_state(&file, &InitialMember { identity, members: &members, now: clock::now() }, snapshots)
+            // A member has no name until it has started.
+            let members: Vec<_> = members.iter().map(|member| MemberRecord { name: "", ..member.record() }).collect();
+            source.write_state(&InitialMember { identity, members: &members, now: clock::now() }, snapshots)
         });
-        let (marker, found) = written.await.map_err(|error| failed(error.to_string()))?;
+        let marker = written.await.map_err(StartError::Restore)?;
 
-        import::begin_log(&mut recovered.wal, marker).map_err(|error| failed(error.to_string()))?;
+        import::begin_log(&mut recovered.wal, marker).map_err(|error| StartError::Bootstrap(error.to_string()))
+    }
+}
+
+impl Source {
+    fn open(path: &Path, own_archive: Option<&Path>) -> Result<Self, String> {
+        if path.is_dir() {
+            return archive_choice::newest(path, own_archive).map(Self::Archive);
+        }
+
+        let file = file::open(path, file::is_database(path)).map_err(|error| {
+            let hint = match error.fault {
+                EtcdFault::NoHash => {
+                    ". A database may lack writes that are only in etcd's log: save a snapshot of the running etcd with \
+                     `etcdctl snapshot save FILE`, and restore that file"
+                }
+                _ => "",
+            };
+            format!("{error}{hint}")
+        })?;
+        Ok(Self::File(path.to_owned(), file))
+    }
+
+    fn token(&self, given: &str) -> String {
+        match self {
+            Self::File(_, file) => file.token(given),
+            Self::Archive(log) => format!("{given}-archive-{}", log.cluster),
+        }
+    }
+
+    fn write_state(&self, initial: &InitialMember<'_>, snapshots: FsMedium) -> Result<SnapshotMarker, String> {
+        let (path, file) = match self {
+            Self::File(path, file) => (path.display(), file),
+            Self::Archive(log) => return log.write_state(initial, &snapshots),
+        };
+        let (marker, found) =
+            import::write_state(file, initial, snapshots).map_err(|error| format!("{path}: {error}"))?;
 
         tracing::info!(
             revision = found.revision.get(),
@@ -110,6 +163,6 @@ impl EtcdRestore {
                 found.lost_leases
             );
         }
-        Ok(())
+        Ok(marker)
     }
 }

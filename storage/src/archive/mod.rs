@@ -37,6 +37,9 @@ pub const WAITING_BYTES_MAX: u64 = 1 << 30;
 pub const HELD_NAME: &str = "held";
 /// The file with the ID of an archive, in both of its directories.
 pub const ID_NAME: &str = "archive-id";
+/// Begins the name that the directory `member` of an archive gets when a restored cluster needs its place. Later names sort last.
+#[doc(hidden)]
+pub const SET_ASIDE_PREFIX: &str = "before-";
 
 /// The WAL or the snapshot directory of a member.
 #[derive(Clone, Debug)]

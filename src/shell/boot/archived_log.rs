@@ -1,0 +1,105 @@
+//! Turns the log in an archive into the first state of a new cluster. All functions block.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use ringd_storage::archive::ID_NAME;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
+use ringd_storage::etcd::import::InitialMember;
+use ringd_storage::ids::{ClusterId, EtcdIndex, RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::recover;
+use ringd_storage::snapshot::verify_state;
+
+use crate::core::cluster::membership::BOOTSTRAP_TERM;
+use crate::core::history::age::{describe_age, end_time};
+use crate::core::history::replay::LogHistory;
+
+/// The new cluster skips at least this many revisions and indexes, which clients may have seen after the archive's end. It also
+/// skips this many raft indexes, so that its archives end later than all those of the lost cluster.
+const GAP: u64 = 1_000_000_000;
+/// One more revision is skipped for each such interval of the archive's age. This covers an archive that has ended long before
+/// its cluster, and a cluster that was already restored from the same archive.
+const NANOS_PER_REVISION: u64 = 100_000;
+
+/// An archive whose log and snapshot were checked.
+pub struct ArchivedLog {
+    /// The directory that contains `wal` and `snap`.
+    pub path: PathBuf,
+    pub cluster: ClusterId,
+    /// The last entry.
+    pub end: SnapshotMarker,
+    /// Begins with the time at which the archive was created. A backup has none.
+    id: Option<String>,
+    /// The time of the snapshot, for a log without proposals.
+    snapshot_time: Option<UnixNanos>,
+    wal: FsMedium,
+    snap: FsMedium,
+}
+
+impl ArchivedLog {
+    /// Reads the files like a starting member, because a replay alone wouldn't notice all damage.
+    pub fn open(path: &Path) -> Result<Self, String> {
+        let dirs = ReadOnlyDirs::find(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        // A download has no directory for snapshots if there were none.
+        let (snap, wal) = (dirs.snap.unwrap_or_else(|| dirs.wal.clone()), dirs.wal);
+        let found = recover::inspect(&wal, &snap).map_err(|error| unusable(path, &error))?;
+        if found.last == RaftIndex::ZERO {
+            return Err(format!("{}: its log has no entries. Choose the archive of another member", path.display()));
+        }
+
+        Ok(Self {
+            path: path.to_owned(),
+            cluster: found.walk.segments.last().expect("a walk has a tail").header.identity.cluster,
+            end: SnapshotMarker { index: found.last, term: found.last_term },
+            id: std::fs::read_to_string(wal.path().join(ID_NAME)).ok(),
+            snapshot_time: found.snapshot.map(|(meta, _)| meta.created),
+            wal,
+            snap,
+        })
+    }
+
+    /// Whether this archive has begun later than `other`, and its cluster has skipped the raft indexes of a restore. That may
+    /// have used a shorter archive than `other`, so half of the gap suffices.
+    pub fn succeeds(&self, other: &Self) -> bool {
+        let has_skipped = self.end.index.get() > other.end.index.get() + GAP / 2;
+        self.cluster != other.cluster && has_skipped && other.id.is_some() && self.id > other.id
+    }
+
+    /// Writes the newest state as a snapshot. Its revision depends on the time, so only one member of a cluster may do this.
+    pub fn write_state(&self, initial: &InitialMember<'_>, target: &FsMedium) -> Result<SnapshotMarker, String> {
+        let (path, unusable) = (self.path.display(), |why: &dyn Display| unusable(&self.path, why));
+        let mut history = LogHistory::newest_with_files(&self.wal, self.snap.clone()).map_err(|why| unusable(&why))?;
+        let machine = &mut history.replay().machine;
+        let (last, archived_revision) = (machine.applied, machine.mvcc.revision().get());
+        if last < self.end.index {
+            return Err(unusable(&format!("the entries after raft index {last} can't be read")));
+        }
+
+        let ended = end_time(&self.wal).or(self.snapshot_time).unwrap_or(initial.now);
+        let skipped = GAP + initial.now.get().saturating_sub(ended.get()) / NANOS_PER_REVISION;
+        machine.store.continue_above(EtcdIndex::new(machine.store.index().get() + skipped));
+        machine.mvcc.continue_above(Revision::new(archived_revision + skipped));
+        let revision = machine.mvcc.revision().get();
+
+        let marker = SnapshotMarker { index: RaftIndex::new(last.get() + GAP), term: BOOTSTRAP_TERM };
+        let meta =
+            history.write_first_state(initial, marker, target.clone()).map_err(|error| format!("{path}: {error}"))?;
+        if let Err(error) = verify_state(target, &meta.file_name()) {
+            tracing::warn!("{path} has damaged values, whose keys can't be read until they are written again: {error}");
+        }
+
+        let age = describe_age(&self.wal, last, initial.now);
+        tracing::warn!(archived_revision, revision, "restored {path}: {age}. Any later writes are lost");
+        Ok(marker)
+    }
+}
+
+fn unusable(path: &Path, why: &dyn Display) -> String {
+    format!(
+        "{}: the archive is damaged or incomplete: {why}. Set --ringd-restore-from to another archive, or to the intact part \
+         of this one, which `ringctl backup --salvage --data-dir ARCHIVE --backup-dir NEW` saves",
+        path.display()
+    )
+}

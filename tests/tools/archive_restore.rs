@@ -1,0 +1,140 @@
+//! `--ringd-restore-from` with archives.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use ringd_testkit::{Instance, scratch};
+use serde_json::Value;
+
+use super::archiving::{archiving, files, stop};
+use super::common::{all_text, ringctl, ringctl_with};
+
+fn flag(source: &Path) -> String {
+    format!("--ringd-restore-from={}", source.display())
+}
+
+fn get(instance: &Instance, key: &str) -> String {
+    ringctl_with(instance, "3", &["get", key, "--print-value-only"]).trim_end().to_owned()
+}
+
+fn header(instance: &Instance, field: &str) -> u64 {
+    let response: Value = serde_json::from_str(&ringctl_with(instance, "3", &["get", "k", "-w=json"])).expect("JSON");
+    response["header"][field].as_u64().expect("a number")
+}
+
+/// Runs a member to replace the value of the key `k`. Returns its ID, which follows from the cluster token.
+fn replace(instance: &Instance, old: &str, new: &str) -> u64 {
+    let server = instance.start();
+    assert_eq!(get(instance, "k"), old, "{}", server.stderr());
+    ringctl_with(instance, "3", &["put", "k", new]);
+    let id = header(instance, "member_id");
+    stop(server);
+    id
+}
+
+fn lose_disk(instance: &Instance) {
+    fs::remove_dir_all(&instance.data_dir).expect("a directory");
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+fn assert_refused(source: &Path, reason: &str) {
+    let instance = Instance::with_flags(&[&flag(source)]);
+    let mut server = instance.spawn();
+    assert_eq!(server.wait_for_exit().code(), Some(1));
+    server.wait_for_log(reason);
+}
+
+#[test]
+fn a_restored_cluster_has_the_archived_writes_and_continues_above_the_lost_ones() {
+    let scratch = scratch();
+    let mut instance = archiving(scratch.path(), &["--snapshot-count=5"]);
+    let (server, long) = (instance.start(), "x".repeat(20_000));
+    ringctl_with(&instance, "3", &["put", "long", &long]);
+    (1..=20).for_each(|n| assert!(instance.request("PUT", "/v2/keys/n", &format!("value={n}")).status < 300));
+    stop(server);
+
+    instance.flags.clear();
+    let lost_id = replace(&instance, "", "not archived");
+
+    // The second restore of the archive must also exceed the revisions of the first one.
+    instance.flags.push(flag(scratch.path()));
+    let mut seen = 3;
+    for _ in 0..2 {
+        lose_disk(&instance);
+        let server = instance.start();
+        server.wait_for_log("the last write in this state is from ");
+        assert!(get(&instance, "long") == long && get(&instance, "k").is_empty());
+        assert_eq!(ringctl_with(&instance, "2", &["get", "/n"]), "20\n");
+        assert_ne!(header(&instance, "member_id"), lost_id);
+
+        let read = ringctl("3", &["--endpoints", &instance.client_url(), "get", "k", &format!("--rev={seen}")]);
+        assert!(all_text(&read).contains("has been compacted"), "{read:?}");
+        ringctl_with(&instance, "3", &["put", "k", "new"]);
+        seen = header(&instance, "revision");
+        stop(server);
+    }
+    replace(&instance, "new", "a member with data ignores the flag");
+}
+
+#[test]
+fn the_newest_of_several_archives_is_restored_and_all_give_the_same_ids() {
+    let scratch = scratch();
+    let path = |name| scratch.path().join(name);
+    let mut instance = archiving(&path("b"), &[]);
+    replace(&instance, "", "1");
+    ["a", "c"].into_iter().for_each(|name| copy(&path("b"), &path(name)));
+    replace(&instance, "1", "2");
+
+    // A download from S3 has no empty directories.
+    fs::remove_dir_all(path("a/member/snap")).expect("a directory");
+    let ids = [("a", "1"), ("", "2")].map(|(source, value)| {
+        lose_disk(&instance);
+        instance.flags = vec![flag(&path(source))];
+        replace(&instance, value, "3")
+    });
+    assert_eq!(ids[0], ids[1]);
+
+    replace(&archiving(&path("d"), &[]), "", "unrelated");
+    assert_refused(scratch.path(), "are archives of different clusters");
+}
+
+#[test]
+fn the_archive_of_a_restored_cluster_is_preferred_to_its_source() {
+    let scratch = scratch();
+    let [first, second] = ["first", "second"].map(|name| scratch.path().join(name));
+    replace(&archiving(&first, &[]), "", "1");
+    let instance = archiving(&second, &[&flag(&first)]);
+    replace(&instance, "1", "2");
+
+    replace(&Instance::with_flags(&[&flag(scratch.path())]), "2", "3");
+    lose_disk(&instance);
+    replace(&instance, "2", "3");
+}
+
+#[test]
+fn an_empty_or_damaged_archive_is_refused_with_a_remedy() {
+    let scratch = scratch();
+    assert_refused(scratch.path(), "it contains no archive");
+
+    let [archive, saved] = ["archive", "saved"].map(|name| scratch.path().join(name));
+    let instance = archiving(&archive, &[]);
+    for (old, new) in [("", "intact"), ("intact", "to be damaged"), ("to be damaged", "last")] {
+        replace(&instance, old, new);
+    }
+    for file in files(&archive.join("member/wal")) {
+        let mut bytes = fs::read(&file).expect("a file");
+        if let Some(at) = bytes.windows(13).position(|window| window == b"to be damaged") {
+            bytes[at] ^= 1;
+            fs::write(&file, bytes).expect("a file");
+        }
+    }
+    assert_refused(&archive, "`ringctl backup --salvage");
+
+    let [from, to] = [&archive, &saved].map(|path| path.display().to_string());
+    assert!(ringctl("2", &["backup", "--salvage", "--data-dir", &from, "--backup-dir", &to]).status.success());
+    replace(&Instance::with_flags(&[&flag(&saved)]), "intact", "new");
+}
