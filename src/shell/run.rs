@@ -246,6 +246,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
+    if config.restore_from.as_ref().is_some_and(|source| source.is_dir()) {
+        archive.iter().for_each(|archive| archive.replace_earlier());
+    }
     let wal_dir = directory.wal().clone();
     let history =
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };

@@ -138,3 +138,30 @@ fn an_empty_or_damaged_archive_is_refused_with_a_remedy() {
     assert!(ringctl("2", &["backup", "--salvage", "--data-dir", &from, "--backup-dir", &to]).status.success());
     replace(&Instance::with_flags(&[&flag(&saved)]), "intact", "new");
 }
+
+#[test]
+fn each_restored_cluster_archives_to_the_same_directory() {
+    let scratch = scratch();
+    let archive = scratch.path();
+    let mut instance = archiving(archive, &[]);
+    replace(&instance, "", "1");
+    let log_of = |archive: &Path| -> Vec<_> {
+        files(&archive.join("member/wal")).iter().map(|file| fs::read(file).expect("a file")).collect()
+    };
+    let first_log = log_of(archive);
+
+    instance.flags.push(flag(archive));
+    for (old, new) in [("1", "2"), ("2", "3")] {
+        lose_disk(&instance);
+        replace(&instance, old, "before a restart");
+        replace(&instance, "before a restart", new);
+    }
+    let [first, _, newest] = &files(archive)[..] else { panic!("{:?}", files(archive)) };
+    assert!(log_of(first) == first_log);
+    replace(&Instance::with_flags(&[&flag(first)]), "1", "new");
+
+    // The last cluster is lost before it has archived anything.
+    fs::remove_dir_all(newest).expect("a directory");
+    lose_disk(&instance);
+    replace(&instance, "2", "4");
+}

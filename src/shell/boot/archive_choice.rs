@@ -51,7 +51,8 @@ fn newest_in(given: &Path) -> Result<ArchivedLog, String> {
 fn find(directory: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let inner = list(directory)?;
     // A cluster may be lost after it has set an archive aside, and before it has begun its own.
-    let set_aside = inner.iter().rev().filter(|path| name(path).starts_with(SET_ASIDE_PREFIX)).cloned();
+    let set_aside =
+        inner.iter().rev().filter(|path| name(path).starts_with(SET_ASIDE_PREFIX)).map(|path| path.join("member"));
     for member in [directory.join("member"), directory.to_owned()].into_iter().chain(set_aside) {
         if list(&member.join("wal"))?.iter().any(|file| [".wal", ".piece"].iter().any(|end| name(file).ends_with(end)))
         {

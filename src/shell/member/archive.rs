@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -133,6 +133,8 @@ pub struct Archive {
     snapshot_worker: WorkerThread,
     /// The result of the last [`ArchiveWriter::claim`].
     claimed: Mutex<Option<String>>,
+    /// See [`Self::replace_earlier`].
+    replaces_earlier: AtomicBool,
     /// The archive has all writes that were acknowledged before this time. Before the first copy, it is the time of the start.
     complete_at: Mutex<Instant>,
     restores_until: Mutex<Option<UnixNanos>>,
@@ -162,6 +164,7 @@ impl Archive {
             log_worker: WorkerThread::start("archive-log")?,
             snapshot_worker: WorkerThread::start("archive")?,
             claimed: Mutex::default(),
+            replaces_earlier: AtomicBool::new(false),
             complete_at: Mutex::new(clock::monotonic()),
             restores_until: Mutex::default(),
             outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
@@ -173,6 +176,12 @@ impl Archive {
             snapshot_error: Mutex::default(),
             path: target.display().to_string(),
         }))
+    }
+
+    /// Sets the archive of an earlier log aside if the directory has one. This happens only once, so that two processes with the
+    /// same directory don't displace each other forever.
+    pub fn replace_earlier(&self) {
+        self.replaces_earlier.store(true, Ordering::Relaxed);
     }
 
     /// The time for which the archive may lack writes.
@@ -237,7 +246,15 @@ impl Archive {
     }
 
     fn claim(&self) -> io::Result<()> {
-        let id = self.writer.claim(&new_id(self.identity));
+        let new_id = new_id(self.identity);
+        if self.replaces_earlier.load(Ordering::Relaxed) {
+            if let Some(aside) = self.writer.set_aside(&new_id)? {
+                tracing::warn!("moved the archive of an earlier log to {}, where it doesn't expire", aside.display());
+            }
+            self.replaces_earlier.store(false, Ordering::Relaxed);
+        }
+
+        let id = self.writer.claim(&new_id);
         let earlier = std::mem::replace(&mut *lock(&self.claimed), id.as_ref().ok().cloned());
         if earlier != Some(id?) {
             lock(&self.waiting).forget();

@@ -37,7 +37,7 @@ pub const WAITING_BYTES_MAX: u64 = 1 << 30;
 pub const HELD_NAME: &str = "held";
 /// The file with the ID of an archive, in both of its directories.
 pub const ID_NAME: &str = "archive-id";
-/// Begins the name that the directory `member` of an archive gets when a restored cluster needs its place. Later names sort last.
+/// Begins the name of the subdirectory to which an archive moves when a restored cluster needs its place. Later names sort last.
 #[doc(hidden)]
 pub const SET_ASIDE_PREFIX: &str = "before-";
 

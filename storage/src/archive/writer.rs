@@ -2,7 +2,7 @@
 //! replacement of the archive's disk.
 //!
 //! - Only synced bytes are archived, so a crash of the member never makes its log differ from the archive.
-//! - An archive with another log is never changed. After a restore, it may be the only copy of the earlier data.
+//! - An archive with another log is at most moved. After a restore, it may be the only copy of the earlier data.
 //! - One thread may work on the log and another one on the snapshots, so that a large snapshot doesn't delay the log.
 
 use std::collections::BTreeSet;
@@ -11,13 +11,14 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::pieces::{self, Piece};
-use super::{ArchiveCopier, Gap, ID_NAME, expiry, remove};
+use super::{ArchiveCopier, Gap, ID_NAME, SET_ASIDE_PREFIX, expiry, remove};
 use crate::dir::datadir::LOCK_NAME;
 use crate::dir::ownership::{create_file, create_subdirectory};
-use crate::ids::{SegmentSeq, UnixNanos};
+use crate::ids::{RaftIndex, SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
 use crate::log::format::{Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
+use crate::log::log_reader::LogReader;
 
 /// Ends the names of pieces whose segment was lost before it was archived.
 const ABANDONED_SUFFIX: &str = ".abandoned";
@@ -72,6 +73,26 @@ impl ArchiveWriter {
             File::open(parent)?.sync_all()?;
         }
         Ok(new_id.to_owned())
+    }
+
+    /// Moves an archive that this member doesn't continue, so that [`Self::claim`] can begin the one with `new_id`. Returns the
+    /// new path. A data directory stays, and so does the archive of another member of this cluster, which may be in use.
+    #[doc(hidden)]
+    pub fn set_aside(&self, new_id: &str) -> io::Result<Option<PathBuf>> {
+        let member = &self.copier.target;
+        if !self.wal.exists() || member.join(LOCK_NAME).exists() || self.is_continued_by_member()? {
+            return Ok(None);
+        }
+        let owner = LogReader::open(FsMedium::open(&self.wal)?, RaftIndex::ZERO).map(|log| log.identity());
+        if owner.is_ok_and(|owner| owner.cluster == self.identity.cluster && owner != self.identity) {
+            return Ok(None);
+        }
+
+        let aside = member.with_file_name(format!("{SET_ASIDE_PREFIX}{new_id}"));
+        create_subdirectory(&aside)?;
+        fs::rename(member, aside.join("member")).inspect_err(|_| drop(fs::remove_dir(&aside)))?;
+        File::open(&aside)?.sync_all()?;
+        Ok(Some(aside))
     }
 
     /// Compares the end of the archive with the member's log. Their IDs aren't enough, because a cluster that is founded again
