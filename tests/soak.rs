@@ -71,6 +71,7 @@ mod soak_parts {
     mod endurance;
     mod etcd;
     mod kubernetes {
+        mod archive;
         mod recording;
         mod replacement;
         mod shop;
