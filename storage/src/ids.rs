@@ -160,6 +160,34 @@ impl UnixNanos {
     }
 }
 
+/// Orders the logs that a member has had. Its first log has the default value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub struct Generation {
+    pub rejoins: u64,
+    /// The time of the last rejoin. It distinguishes a log from that of an earlier attempt, of which no other member has heard.
+    pub at: UnixNanos,
+}
+
+impl Generation {
+    #[must_use]
+    pub const fn next(self, at: UnixNanos) -> Self {
+        Self { rejoins: self.rejoins.saturating_add(1), at }
+    }
+
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (rejoins, at) = text.split_once('-')?;
+        Some(Self { rejoins: rejoins.parse().ok()?, at: UnixNanos::new(at.parse().ok()?) })
+    }
+}
+
+impl fmt::Display for Generation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.rejoins, self.at.get())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

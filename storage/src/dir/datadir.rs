@@ -4,7 +4,7 @@
 //! - A separate WAL directory (`--wal-dir`) has a lock of its own, so that two data directories can't share it.
 //! - New files and directories are only accessible for their owner. Those that root creates belong to the owner of the data
 //!   directory. New directories have durable names before they are used.
-//! - If the directory has had a log, it doesn't get a new one, because the disk of the log may not be mounted.
+//! - If the directory has had a log, only a rejoin gives it a new one, because the disk of the log may not be mounted.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -59,7 +59,7 @@ pub enum DataDirError {
     #[error(
         "there is no log in {wal}, but {data} belongs to {}, which has one. Check that its disk is mounted and that --wal-dir \
          is right. If the log is lost, keep {data}: `ringctl backup --salvage --data-dir {} --backup-dir {}` saves the newest \
-         snapshot. Restore that or a backup, or replace the member if its cluster has others. A new member needs a --data-dir \
+         snapshot. Restore that or a backup, unless other members have the data. A new member needs a --data-dir \
          of its own",
         owner_text(.owner), quoted(&.data.display().to_string()), quoted(&format!("{}.saved", .data.display()))
     )]
@@ -174,6 +174,12 @@ impl DataDir {
     /// owner of the lock has closed its log, and the disk has completed its writes.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         examine(data_dir, wal_dir)?;
+        Self::open_examined(data_dir, wal_dir)
+    }
+
+    /// Like [`Self::open`], for a caller that has accepted the result of [`examine`].
+    #[doc(hidden)]
+    pub fn open_examined(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         Self::open_member(data_dir, data_dir.join("member"), wal_dir)
     }
 
@@ -278,6 +284,12 @@ impl DataDir {
     /// Whether the directory has had a log.
     pub fn has_owner(&self) -> bool {
         self.member().join(OWNER_NAME).exists()
+    }
+
+    /// The member whose log the directory has had.
+    #[doc(hidden)]
+    pub fn owner(&self) -> Option<Identity> {
+        parse_owner(&std::fs::read_to_string(self.member().join(OWNER_NAME)).ok()?)
     }
 
     /// Records the owner of the log, so that a missing log is noticed. The directory is then complete. This blocks.

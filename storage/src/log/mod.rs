@@ -14,6 +14,8 @@ mod positions;
 pub mod prepare;
 pub mod record;
 pub mod recover;
+#[doc(hidden)]
+pub mod rejoin_notes;
 pub mod remedy;
 pub mod salvage;
 pub mod scan;

@@ -415,6 +415,7 @@ pub fn recover_selecting<M: Medium>(
 
 /// Records that the member has caught up with a leader after its tail was cut. This blocks.
 pub fn clear_tail_cut<M: Medium>(wal_dir: &M) -> io::Result<()> {
+    super::rejoin_notes::end_rejoin(wal_dir)?;
     match wal_dir.remove(TAIL_CUT_NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

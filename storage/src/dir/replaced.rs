@@ -1,0 +1,85 @@
+//! The files that a member has moved aside to begin a new log. All functions block.
+//!
+//! They are in `member/replaced-N`, which has the layout of the directory `member`. Files can't be renamed to another mount, so a
+//! directory of the log or of the snapshots that is on one has its own `replaced-N`.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::history_files::former_name;
+use super::ownership::{create_subdirectory, parent};
+use super::{incomplete, kept};
+use crate::archive::HELD_NAME;
+use crate::change_index::DIRECTORY_NAME;
+use crate::io::fs::FsMedium;
+use crate::io::medium::Medium as _;
+use crate::log::format::{OWNER_NAME, parse_spare_name};
+use crate::log::rejoin_notes::belongs_to_log;
+
+const PREFIX: &str = "replaced-";
+
+/// The number in the name of a directory with replaced files. `None` for other names.
+#[must_use]
+pub fn parse_name(name: &str) -> Option<u64> {
+    name.strip_prefix(PREFIX)?.parse().ok()
+}
+
+/// The directories with replaced files, and their numbers.
+pub fn list(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut found = Vec::new();
+    for root in [parent(snap.path()), wal.path(), snap.path()] {
+        let names = FsMedium::open(root)?.list()?;
+        found.extend(names.iter().filter_map(|name| Some((parse_name(name)?, root.join(name)))));
+    }
+    Ok(found)
+}
+
+/// Moves the log, the snapshots and all that was derived from them. Returns the directories that have got files.
+///
+/// An interruption leaves a part of the files, so the log must have been [marked](crate::log::rejoin_notes::mark_unusable).
+pub fn move_aside(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<PathBuf>> {
+    let last = list(wal, snap)?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
+    let name = format!("{PREFIX}{}", last.saturating_add(1));
+    let member = parent(snap.path());
+
+    // Spares have no data, and the new log may need their space.
+    wal.list()?.iter().filter(|name| parse_spare_name(name).is_some()).try_for_each(|name| wal.remove(name))?;
+
+    let mut targets = Vec::new();
+    let parts =
+        [(member, "", is_derived as fn(&str) -> bool), (snap.path(), "snap", is_data), (wal.path(), "wal", is_data)];
+    for (source, part, must_move) in parts {
+        let mut names = FsMedium::open(source)?.list()?;
+        names.retain(|name| must_move(name));
+        if names.is_empty() {
+            continue;
+        }
+
+        let move_to = |target: PathBuf| move_files(source, &names, &target.join(part)).map(|()| target);
+        targets.push(match move_to(member.join(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => move_to(source.join(&name))?,
+            moved => moved?,
+        });
+    }
+
+    targets.sort();
+    targets.dedup();
+    Ok(targets)
+}
+
+fn is_data(name: &str) -> bool {
+    incomplete::is_written(name) || former_name(name).is_some() || belongs_to_log(name) || name == HELD_NAME
+}
+
+fn is_derived(name: &str) -> bool {
+    name == OWNER_NAME || name == DIRECTORY_NAME || kept::parse_name(name).is_some()
+}
+
+fn move_files(from: &Path, names: &[String], to: &Path) -> io::Result<()> {
+    create_subdirectory(to)?;
+    names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+
+    File::open(to)?.sync_all()?;
+    File::open(from)?.sync_all()
+}
