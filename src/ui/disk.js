@@ -13,6 +13,7 @@ const NAMES = {
 	history: 'Key history',
 	kept_changes: 'Changes kept by an erasure',
 	index: 'Index of the history',
+	replaced: 'Replaced by a rejoin',
 	archive_queue: 'Waiting for the archive',
 	copies: 'Copies that only you may remove',
 	deleting: 'Being deleted'

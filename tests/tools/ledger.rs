@@ -22,6 +22,8 @@ fn each_file_counts_once_for_its_kind() {
         ("member/history-7/member/wal/log".to_owned(), FileKind::KeptChanges),
         ("member/index/0000000000000001.index".to_owned(), FileKind::Index),
         (format!("member/wal/held/{}", SEGMENTS[0]), FileKind::Waiting),
+        ("member/replaced-1/snap/file".to_owned(), FileKind::Replaced),
+        ("member/wal/replaced-1/wal/log".to_owned(), FileKind::Replaced),
         ("member.etcd/snap/db".to_owned(), FileKind::Copies),
         ("member/differing-9/member/wal/log".to_owned(), FileKind::Copies),
     ];
@@ -40,6 +42,11 @@ fn each_file_counts_once_for_its_kind() {
         let count = files.iter().filter(|(_, own)| *own == kind).count() as u64;
         assert_eq!(ledger.bytes(kind), count * 8192, "{kind:?}");
     }
+
+    // Replaced files don't give way before the member has caught up.
+    fs::write(path("member/wal/tail-cut"), []).expect("a file operation");
+    let ledger = Ledger::measure(&wal, &snap).expect("a file operation");
+    assert_eq!([FileKind::Replaced, FileKind::Copies].map(|kind| ledger.bytes(kind)), [0, 4 * 8192]);
 }
 
 #[test]

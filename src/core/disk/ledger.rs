@@ -9,12 +9,12 @@ use std::path::Path;
 use ringd_storage::archive::HELD_NAME;
 use ringd_storage::change_index::{self, DIRECTORY_NAME};
 use ringd_storage::dir::history_files::former_name;
-use ringd_storage::dir::kept;
 use ringd_storage::dir::usage::Usage;
+use ringd_storage::dir::{kept, replaced};
 use ringd_storage::etcd::foreign::DATABASE_NAME;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::{DirEntry, DiskSize, Medium};
-use ringd_storage::log::format::parse_segment_name;
+use ringd_storage::log::format::{TAIL_CUT_NAME, parse_segment_name};
 use ringd_storage::mutation::ProgressMutation;
 use ringd_storage::snapshot::parse_snapshot_name;
 
@@ -31,6 +31,8 @@ pub enum FileKind {
     /// See [`ringd_storage::dir::kept`].
     KeptChanges,
     Index,
+    /// See [`ringd_storage::dir::replaced`]. They count as copies until the member has caught up.
+    Replaced,
     /// Files that only the archive still needs.
     Waiting,
     /// Files that may be the only copy of something: those of etcd, and those of a state that differed.
@@ -40,12 +42,13 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Log,
         Self::Snapshots,
         Self::History,
         Self::KeptChanges,
         Self::Index,
+        Self::Replaced,
         Self::Waiting,
         Self::Copies,
         Self::Deleting,
@@ -60,19 +63,22 @@ impl FileKind {
             Self::History => "history",
             Self::KeptChanges => "kept_changes",
             Self::Index => "index",
+            Self::Replaced => "replaced",
             Self::Waiting => "archive_queue",
             Self::Copies => "copies",
             Self::Deleting => "deleting",
         }
     }
 
-    /// The raft index in the name of a file that gives way. `None` if the name isn't one of ringd's, so the file is somebody else's.
-    fn index_in(self, name: &str) -> Option<RaftIndex> {
-        match self {
+    /// The number in the name of a file that gives way. `None` if the name isn't one of ringd's, so the file is somebody else's.
+    fn number_in(self, name: &str) -> Option<u64> {
+        let index = match self {
+            Self::Replaced => return replaced::parse_name(name),
             Self::Index => change_index::parse_file_name(name),
             Self::KeptChanges => kept::parse_name(name),
             _ => parse_segment_name(name).map(|(_, first)| first).or_else(|| Some(parse_snapshot_name(name)?.index)),
-        }
+        };
+        index.map(RaftIndex::get)
     }
 }
 
@@ -211,7 +217,7 @@ impl Ledger {
     pub(crate) fn oldest(&self, kind: FileKind, place: Place, bytes_max: u64) -> Vec<LedgerFile> {
         let is_meant = |file: &&LedgerFile| file.kind == kind && (self.is_shared || file.place == place);
         let mut files: Vec<_> = self.files.iter().filter(is_meant).cloned().collect();
-        files.sort_by_key(|file| kind.index_in(file.name()));
+        files.sort_by_key(|file| kind.number_in(file.name()));
 
         let mut left = self.disk(place).bytes(kind);
         files.retain(|file| {
@@ -262,6 +268,14 @@ impl<M: Medium> Listing<'_, M> {
             self.add(FileKind::History, place, "", &own[place as usize], |entry| former_name(&entry.name).is_some());
         }
 
+        let is_catching_up = own[0].iter().any(|entry| entry.name == TAIL_CUT_NAME);
+        let kind = if is_catching_up { FileKind::Copies } else { FileKind::Replaced };
+        for (place, directory, entries) in
+            [(Place::Log, "", &own[0]), (snapshots, "", &own[1]), (snapshots, "../", &beside)]
+        {
+            self.add(kind, place, directory, entries, |entry| replaced::parse_name(&entry.name).is_some());
+        }
+
         self.add_own(FileKind::KeptChanges, snapshots, "../");
         self.add_own(FileKind::Index, snapshots, &format!("../{DIRECTORY_NAME}/"));
         for place in Place::BOTH.into_iter().filter(|_| !ProgressMutation::KeepWaitingFiles.is_on()) {
@@ -276,7 +290,9 @@ impl<M: Medium> Listing<'_, M> {
 
     /// Adds the files of a kind that gives way.
     fn add_own(&mut self, kind: FileKind, place: Place, directory: &str) {
-        self.add(kind, place, directory, &self.entries(place, directory), |entry| kind.index_in(&entry.name).is_some());
+        self.add(kind, place, directory, &self.entries(place, directory), |entry| {
+            kind.number_in(&entry.name).is_some()
+        });
     }
 
     /// Adds those `entries` of `directory` that are of the kind, and take space that doesn't count yet.

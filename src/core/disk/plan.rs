@@ -4,7 +4,7 @@
 //! way in this order:
 //!
 //! 1. the history and the change index beyond their time, whatever the free space is,
-//! 2. the history and the index within their time, oldest first,
+//! 2. the files that a rejoin has replaced, and then the history and the index within their time, oldest first,
 //! 3. files that wait for the archive,
 //! 4. log entries that only a follower needs.
 //!
@@ -197,7 +197,7 @@ pub(crate) struct Plan {
 /// The limits for the files on one disk that give way.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// For the history, the kept changes and the index together.
+    /// For the history, the kept changes, the index and replaced files together.
     history: u64,
     waiting: u64,
     followers: u64,
@@ -310,7 +310,8 @@ fn snapshot_reserve(ledger: &Ledger, needs: &Needs) -> u64 {
 
 fn limits(place: Place, ledger: &Ledger, needs: &Needs) -> Limits {
     let (disk, demand, segment) = (ledger.disk(place), Demand::on(place, ledger, needs), needs.segment_bytes);
-    let beside_history = disk.bytes(FileKind::KeptChanges) + disk.bytes(FileKind::Index);
+    let beside_history =
+        disk.bytes(FileKind::Replaced) + disk.bytes(FileKind::KeptChanges) + disk.bytes(FileKind::Index);
     let (history, waiting) = (demand.history + beside_history, disk.bytes(FileKind::Waiting));
     let unclaimed = disk.free.saturating_add(demand.retired + disk.bytes(FileKind::History) + beside_history);
 
@@ -371,7 +372,17 @@ fn give_way(ledger: &Ledger, needs: &Needs, limits: [Limits; 2], history: Allowa
     let newer_bytes = Demand::on(Place::Snapshots, ledger, needs).history + index_bytes;
     let kept_bytes_max = if needs.is_erasing { u64::MAX } else { of_snapshots.history.saturating_sub(newer_bytes) };
 
-    exceeds(FileKind::KeptChanges, Place::Snapshots, kept_bytes_max)
+    let replaced_exceed = |place: Place| {
+        let disk = ledger.disk(place);
+        let newer =
+            Demand::on(place, ledger, needs).history + disk.bytes(FileKind::KeptChanges) + disk.bytes(FileKind::Index);
+        exceeds(FileKind::Replaced, place, limits[place as usize].history.saturating_sub(newer))
+    };
+
+    Place::BOTH
+        .into_iter()
+        .find_map(replaced_exceed)
+        .or_else(|| exceeds(FileKind::KeptChanges, Place::Snapshots, kept_bytes_max))
         .or_else(|| exceeds(FileKind::Index, Place::Snapshots, index_bytes_max))
         .or_else(|| (!history.covers(needs.history.size)).then_some(Job::UpdateHistory))
         .or_else(|| exceeds(FileKind::Waiting, Place::Log, of_log.waiting))

@@ -13,6 +13,7 @@ use glommio::timer::Timer;
 use ringd_storage::archive::HELD_NAME;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::dir::kept;
+use ringd_storage::dir::replaced;
 use ringd_storage::etcd::exchange::kept_directories;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
@@ -179,6 +180,7 @@ async fn find_copies(member: &LocalMember) -> Vec<String> {
             .chain(held)
             .chain(inspected)
             .chain(of_etcd)
+            .chain(replaced::list(&wal, &snap).into_iter().flatten().map(|(_, path)| path))
             .map(|path| absolute(&path))
             .collect()
     };

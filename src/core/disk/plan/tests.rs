@@ -3,7 +3,7 @@
 use ringd_storage::io::medium::DiskSize;
 
 use super::*;
-use crate::disk::ledger::FileKind::{Copies, Deleting, History, Index, KeptChanges, Log, Snapshots, Waiting};
+use crate::disk::ledger::FileKind::{Copies, Deleting, History, Index, KeptChanges, Log, Replaced, Snapshots, Waiting};
 use crate::disk::ledger::LedgerFile;
 
 const MIB: u64 = 1 << 20;
@@ -75,7 +75,9 @@ fn files_give_way_in_their_order() {
 
     for (case, job) in [
         (large.with(&[(KeptChanges, 10), (Index, 10), (History, 900), (Waiting, 900)]).behind(900), None),
+        (large.with(&[(Replaced, 900), (History, 900)]), None),
         // The disk is nearly full.
+        (small.with(&[(Replaced, 10), (KeptChanges, 10), (History, 64)]), remove(Replaced, Place::Log, 0)),
         (
             small.with(&[(KeptChanges, 10), (Index, 10), (History, 64), (Waiting, 900)]),
             remove(KeptChanges, Place::Snapshots, 0),
@@ -129,7 +131,14 @@ fn the_history_leaves_space_for_writes_and_for_other_programs() {
 fn the_state_may_take_the_space_of_all_files_but_the_copies() {
     let limit = |case: Case| case.plan().state_bytes_max;
     let usual = limit(disk(2000, 1500));
-    for files in [&[(History, 900)], &[(KeptChanges, 900)], &[(Index, 900)], &[(Waiting, 900)], &[(Deleting, 900)]] {
+    for files in [
+        &[(History, 900)],
+        &[(Replaced, 900)],
+        &[(KeptChanges, 900)],
+        &[(Index, 900)],
+        &[(Waiting, 900)],
+        &[(Deleting, 900)],
+    ] {
         assert_eq!(limit(disk(2000, 600).with(files)), usual, "{files:?}");
     }
     assert_eq!(limit(disk(2000, 600).with(&[(Copies, 900)])), usual - 300 * MIB);
