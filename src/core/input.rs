@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::log::rejoin_notes::Generations;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::ErasureReport;
 
@@ -40,6 +41,13 @@ pub enum Input<'a> {
     /// A connection to this member was established, and the member has sent the result of [`crate::node::Node::standing`] in
     /// the handshake.
     PeerStanding { member: MemberId, standing: Standing },
+    /// Like [`Input::PeerStanding`], but the report must not end a restriction of this node's votes.
+    PeerConnected { member: MemberId, standing: Standing },
+    /// The result of [`crate::node::Node::new_generations`]. The shell closes the streams from these members, and sends the generations
+    /// on all its streams before any further message.
+    Generations(Generations),
+    /// The result of [`crate::node::Node::unstored_generations`] is durable.
+    GenerationsStored(Generations),
     /// This member has announced the result of [`crate::node::Node::capacity_for`].
     PeerCapacity { member: MemberId, bytes: u64 },
     /// These members haven't answered for a few seconds. Precedes each [`Input::Tick`].

@@ -126,11 +126,42 @@ impl ProgressMutation {
     }
 }
 
+/// A defect in the rules for members that have lost their data.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejoinMutation {
+    /// A member that has rejoined votes before it has caught up.
+    VoteAtOnce,
+    /// A member rejoins although too few of the others have their data.
+    NeedNoWitnesses,
+    /// Members accept a log that its member has replaced.
+    AcceptOldDirectory,
+    /// Members accept a second process of a running member.
+    AcceptCopy,
+}
+
+#[doc(hidden)]
+impl RejoinMutation {
+    pub const ALL: [Self; 4] = [Self::VoteAtOnce, Self::NeedNoWitnesses, Self::AcceptOldDirectory, Self::AcceptCopy];
+
+    /// Like [`turn_on`].
+    pub fn turn_on(mutation: Option<Self>) {
+        REJOIN_ON.set(mutation);
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        CAN_BREAK && REJOIN_ON.get() == Some(self)
+    }
+}
+
 /// Whether defects can be turned on in this build.
 pub const CAN_BREAK: bool = cfg!(debug_assertions);
 
 thread_local! {
     static ON: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+    static REJOIN_ON: std::cell::Cell<Option<RejoinMutation>> = const { std::cell::Cell::new(None) };
     static PROGRESS_ON: std::cell::Cell<Option<ProgressMutation>> = const { std::cell::Cell::new(None) };
 }
 

@@ -9,6 +9,7 @@ use ringd_storage::payload::codec;
 
 use super::membership::{BOOTSTRAP_TERM, Member};
 use crate::raft::entries::{Append, ChangeAction, ConfChangeEntry, change_entry, entry_from_record, first_append};
+use crate::raft::replica::LogPosition;
 
 /// The report of another member about its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +88,16 @@ pub fn decide(founding: Identity, reports: &[ClusterReport]) -> Decision {
     } else {
         Decision::Bootstrap
     }
+}
+
+/// The name of the founder that restores its archive, given the last entry in the archive of each one. All founders choose the same.
+/// As in an election, the term comes first: a former leader may have many entries that were never committed.
+#[doc(hidden)]
+pub fn choose_archive<'a>(
+    (own, end): (&'a str, LogPosition),
+    others: impl Iterator<Item = (&'a str, Option<LogPosition>)>,
+) -> &'a str {
+    others.map(|(name, end)| (end, name)).fold((Some(end), own), Ord::max).1
 }
 
 /// The initial log of a new cluster: one committed entry in term 1 per member, sorted by identifier. Each member writes the
@@ -177,6 +188,16 @@ mod tests {
     fn member(cluster: ClusterId, your_id: u64, had_election: bool) -> ClusterReport {
         let your_id = Some(MemberId::new(your_id)).filter(|id| id.get() > 0);
         ClusterReport::HasLog { cluster, your_id, had_election }
+    }
+
+    #[test]
+    fn all_founders_choose_the_archive_with_the_latest_term() {
+        let end = |term, index| (ringd_storage::ids::Term::new(term), RaftIndex::new(index));
+        let founders = [("a", end(3, 50)), ("b", end(3, 50)), ("c", end(2, 900))];
+        for own in founders {
+            let others = founders.iter().filter(|other| **other != own).map(|(name, end)| (*name, Some(*end)));
+            assert_eq!(choose_archive(own, others), "b");
+        }
     }
 
     #[test]

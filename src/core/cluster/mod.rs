@@ -1,5 +1,6 @@
 //! Who belongs to the cluster, and what its members agree on: the member list and its changes ([`membership`], [`reconfig`]), the
-//! first and later starts ([`bootstrap`], [`restart`]), the cluster version and the format level.
+//! first and later starts ([`bootstrap`], [`restart`]), members that have lost their data ([`rejoin`], [`presence`]), the
+//! cluster version and the format level.
 //!
 //! It may use `raft`, `state` and `etcd`.
 
@@ -9,6 +10,10 @@ pub mod format_levels;
 pub mod logged_members;
 pub(crate) mod member_entry;
 pub mod membership;
+#[doc(hidden)]
+pub mod presence;
 pub mod reconfig;
+#[doc(hidden)]
+pub mod rejoin;
 mod removal_reports;
 pub mod restart;

@@ -42,6 +42,8 @@ mod erasure;
 #[doc(hidden)]
 pub mod etcd_check;
 mod expiry;
+#[doc(hidden)]
+pub mod handshakes;
 mod leases;
 #[doc(hidden)]
 pub mod log_reads;
@@ -66,6 +68,7 @@ use comparison::{Comparison, RoundContext};
 pub use config::{NodeConfig, NodeStart};
 use erasure::OwnErasure;
 use expiry::Expiry;
+use handshakes::Handshakes;
 use leases::Leases;
 use memory::Memory;
 use shared::Shared;
@@ -119,6 +122,7 @@ pub struct Node {
     /// The term at the end of the last turn with a leader.
     leader_term: Term,
     start: Start,
+    handshakes: Handshakes,
     announcements: Announcements,
     reads: Reads,
     reconfig: Reconfig,
@@ -171,6 +175,7 @@ impl Node {
             last_leader: MemberId::default(),
             leader_term: Term::ZERO,
             start,
+            handshakes: Handshakes::default(),
             announcements: Announcements::default(),
             reads: Reads::new(id, now),
             reconfig: Reconfig::default(),
@@ -224,7 +229,13 @@ impl Node {
                 }
             }
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
-            Input::PeerStanding { member, standing } => self.connected(member, standing),
+            Input::PeerStanding { member, standing } => {
+                self.connected(member, &standing);
+                self.start.record_report(member, standing);
+            }
+            Input::PeerConnected { member, standing } => self.connected(member, &standing),
+            Input::Generations(generations) => self.handshakes.learn(generations, &mut shared.replica),
+            Input::GenerationsStored(generations) => self.handshakes.stored(generations),
             Input::PeerCapacity { member, bytes } => self.memory.quota.announce(member, Some(bytes)),
             Input::PeersAbsent { members } => self.memory.quota.set_absent(members),
             Input::PeerProgram { member, program } => {
@@ -279,9 +290,9 @@ impl Node {
     }
 
     /// Passes the handshake of another member to all parts that need it.
-    fn connected(&mut self, member: MemberId, standing: Standing) {
+    fn connected(&mut self, member: MemberId, standing: &Standing) {
         let Shared { replica, format_levels, tick, .. } = &mut self.shared;
-        self.removal.record_report(member, &standing, *tick);
+        self.removal.record_report(member, standing, *tick);
         format_levels.connected(member, standing.format_level);
         if standing.format_level.is_none_or(|level| level < FormatLevel::LEVEL_5) {
             self.memory.quota.announce(member, None);
@@ -290,7 +301,6 @@ impl Node {
         }
         self.takeover.member_connected(*tick);
         replica.log_ends_at(member, standing.last_index);
-        self.start.record_report(member, standing);
     }
 
     /// Processes everything that is due, and adds the effects that the shell has to perform.
@@ -527,7 +537,9 @@ impl Node {
     /// Whether this member can begin to serve clients. Starts the comparison at the start when nothing else is missing.
     fn may_publish(&mut self) -> bool {
         let context = self.round_context();
-        self.start.is_up_to_date(&self.shared)
+        // Scripts take the next member down as soon as this one is ready, and that member may need this one as a witness.
+        !self.start.is_rejoining()
+            && self.start.is_up_to_date(&self.shared)
             && self.has_leader()
             && Announcements::are_applied(&self.shared)
             && !self.takes_over_soon()

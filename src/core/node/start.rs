@@ -7,7 +7,7 @@
 //! these changes.
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
-use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::mutation::{self, Mutation, RejoinMutation};
 
 use super::shared::Shared;
 use crate::cluster::logged_members::LoggedMembers;
@@ -152,6 +152,20 @@ impl Start {
     /// Whether this member may still lack entries that it has acknowledged.
     pub(super) fn may_lack_entries(&self) -> bool {
         self.vote_guard.as_ref().is_some_and(|guard| !guard.is_free)
+    }
+
+    /// Reports that the log replaces a lost one.
+    pub(super) fn begin_rejoin(&mut self, replica: &mut Replica) {
+        if RejoinMutation::VoteAtOnce.is_on() {
+            self.end_vote_guard(replica);
+        }
+        if let Some(guard) = &mut self.vote_guard {
+            guard.is_rejoining = true;
+        }
+    }
+
+    pub(super) fn is_rejoining(&self) -> bool {
+        self.vote_guard.as_ref().is_some_and(|guard| guard.is_rejoining)
     }
 
     pub(super) fn is_founding(&self, replica: &Replica) -> bool {

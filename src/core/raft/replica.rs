@@ -479,6 +479,20 @@ impl Replica {
         raft.send_append(member.get());
     }
 
+    /// Stops counting the votes and acknowledgements of a member, because they may have come from an outdated log.
+    pub(crate) fn forget_answers(&mut self, member: MemberId) {
+        self.log_ends_at(member, RaftIndex::ZERO);
+
+        let raft = &mut self.raw.raft;
+        for read in raft.read_only.pending_read_index.values_mut() {
+            read.acks.remove(&member.get());
+        }
+        if matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate) {
+            raft.become_follower(raft.term, 0);
+            self.set_election_timeout();
+        }
+    }
+
     /// Reports that messages to a member can't be delivered.
     pub fn unreachable(&mut self, member: MemberId) {
         self.raw.report_unreachable(member.get());

@@ -72,6 +72,8 @@ pub struct VoteGuard {
     heard: BTreeMap<MemberId, Standing>,
     /// Whether an entry that this member has proposed since its start was applied.
     is_proven: bool,
+    /// Whether this member is known to have lost its whole log. Only its witnesses report then (`cluster/rejoin.rs`).
+    pub(crate) is_rejoining: bool,
     /// Whether the restriction has ended, so that only the file `tail-cut` has to be removed.
     pub is_free: bool,
 }
@@ -102,7 +104,9 @@ impl VoteGuard {
     /// further entries, earlier contact with this member, or the removal of this member.
     #[must_use]
     pub fn is_founding(&self, is_fresh: bool) -> bool {
-        is_fresh && self.heard.values().all(|report| !report.past_bootstrap && !report.knows_you && !report.removed_you)
+        is_fresh
+            && !self.is_rejoining
+            && self.heard.values().all(|report| !report.past_bootstrap && !report.knows_you && !report.removed_you)
     }
 
     /// The lowest term of the leaders that member `own` may follow. `None` before enough voters have reported.
@@ -113,13 +117,13 @@ impl VoteGuard {
     #[must_use]
     pub fn leader_floor(&self, own: MemberId, position: LogPosition, voters: &[MemberId]) -> Option<Term> {
         let (furthest, voters) = self.furthest(position, voters);
-        if !voters.contains(&own) {
-            // Leaders don't need the acknowledgements of learners.
+        if !voters.contains(&own) && !self.is_rejoining {
+            // Leaders don't need the acknowledgements of learners. After a rejoin, the list may be too old to show the role.
             return Some(Term::ZERO);
         }
-        let quorum = voters.len() / 2 + 1;
-        let reports = voters.iter().filter(|voter| **voter != own && self.heard.contains_key(voter)).count();
-        (reports + quorum > voters.len()).then(|| furthest.0.max(self.highest_term()))
+        let others = voters.iter().filter(|voter| **voter != own);
+        let reports = others.clone().filter(|voter| self.heard.contains_key(voter)).count();
+        (2 * reports > others.count()).then(|| furthest.0.max(self.highest_term()))
     }
 
     /// The highest term that another member has reported.

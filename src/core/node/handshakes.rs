@@ -1,0 +1,169 @@
+//! Decides with which processes this member has streams, and notices from their handshakes that its own log is unusable. The rules
+//! are in [`crate::cluster::presence`].
+
+use ringd_storage::ids::{Generation, MemberId};
+use ringd_storage::log::rejoin_notes::{Generations, Loss, RejoinNotes};
+
+use super::Node;
+use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::cluster::presence::{GENERATIONS_MAX, Objection, Presence};
+use crate::cluster::rejoin::is_witness;
+use crate::event::Standing;
+use crate::input::Input;
+use crate::raft::replica::Replica;
+
+#[derive(Default)]
+pub(super) struct Handshakes {
+    known: Generations,
+    /// The durable part of `known`. A full disk must not keep this member from its peers.
+    stored: Generations,
+    /// `--ringd-rejoin`
+    may_rejoin: bool,
+}
+
+impl Handshakes {
+    pub(super) fn learn(&mut self, generations: Generations, replica: &mut Replica) {
+        for (member, generation) in later(generations, &self.known) {
+            self.known.insert(member, generation);
+            replica.forget_answers(member);
+        }
+    }
+
+    pub(super) fn stored(&mut self, generations: Generations) {
+        self.stored.extend(later(generations, &self.stored));
+    }
+}
+
+fn later(mut generations: Generations, than: &Generations) -> Generations {
+    generations.retain(|member, generation| *generation > than.get(member).copied().unwrap_or_default());
+    generations
+}
+
+/// The handshake of another member of this cluster.
+#[derive(Clone, Debug)]
+pub struct Greeting {
+    pub member: MemberId,
+    pub standing: Standing,
+    /// `None` for 0.4.0 and earlier versions.
+    pub presence: Option<Presence>,
+    /// Whether this member has called, so that the handshake comes from the other member's peer URL.
+    pub is_response: bool,
+}
+
+#[doc(hidden)]
+impl Node {
+    /// Passes the notes beside the recovered log. Must precede the first input.
+    pub fn set_rejoin_notes(&mut self, notes: RejoinNotes, may_rejoin: bool) {
+        self.handshakes = Handshakes { known: notes.generations.clone(), stored: notes.generations, may_rejoin };
+        if notes.is_rejoining {
+            self.start.begin_rejoin(&mut self.shared.replica);
+        }
+    }
+
+    /// Whether this member has lost its log, and hasn't caught up yet.
+    #[must_use]
+    pub fn is_rejoining(&self) -> bool {
+        self.start.is_rejoining()
+    }
+
+    /// Whether the log of this member has replaced another one.
+    #[must_use]
+    pub fn has_rejoined(&self) -> bool {
+        self.generation(self.shared.config.id).rejoins > 0
+    }
+
+    /// The latest known generation of a member.
+    #[must_use]
+    pub fn generation(&self, member: MemberId) -> Generation {
+        self.handshakes.known.get(&member).copied().unwrap_or_default()
+    }
+
+    /// What this member says in a handshake with `peer`. See [`Presence::reached`].
+    #[must_use]
+    pub fn presence(&self, peer: MemberId, reached: Option<u64>) -> Presence {
+        let Handshakes { known, stored, .. } = &self.handshakes;
+        let is_passed_on =
+            |member: MemberId| member == self.shared.config.id || !self.known_members().is_removed(member);
+        let others = known.iter().filter(|(member, _)| **member != peer && is_passed_on(**member));
+        let generations = stored.get_key_value(&peer).into_iter().chain(others).take(GENERATIONS_MAX);
+        Presence {
+            process: self.shared.config.seed,
+            reached,
+            is_rejoining: self.is_rejoining(),
+            generations: generations.map(|(member, generation)| (*member, *generation)).collect(),
+        }
+    }
+
+    /// The part of another member's generations that is news, for [`Input::Generations`].
+    #[must_use]
+    pub fn new_generations(&self, theirs: Generations) -> Generations {
+        let known = &self.handshakes.known;
+        let has_room = |member| known.len() < GENERATIONS_MAX || self.known_members().get(member).is_some();
+        let mut new = later(theirs, known);
+        new.retain(|member, _| *member != self.shared.config.id && has_room(*member));
+        new
+    }
+
+    /// The generations that the shell has to store, and to report with [`Input::GenerationsStored`].
+    #[must_use]
+    pub fn unstored_generations(&self) -> Generations {
+        later(self.handshakes.known.clone(), &self.handshakes.stored)
+    }
+
+    /// Returns the input that reports a handshake. See [`Presence::reached`].
+    ///
+    /// # Errors
+    /// The two processes must have no stream. After [`Objection::Unusable`] for a response, this process must end.
+    pub fn admit(&self, greeting: Greeting, reached: Option<u64>) -> Result<Input<'static>, Objection> {
+        let Greeting { member, standing, presence, is_response } = greeting;
+        let own = self.shared.config.id;
+
+        let compare = |theirs| self.presence(member, reached).objection(own, member, theirs, self.generation(member));
+        // A removed member has to learn of its removal, whichever log it has.
+        if let Some(objection) = presence.as_ref().filter(|_| !(is_response && standing.removed_you)).and_then(compare)
+        {
+            return Err(objection);
+        }
+        if standing.knows_you && self.has_begun_as_new() {
+            return Err(Objection::Unusable(Loss::Missing));
+        }
+
+        let may_be_copy = !is_response && presence.is_some();
+        if may_be_copy || self.start.is_rejoining() && !is_witness(&standing, &presence.unwrap_or_default()) {
+            return Ok(Input::PeerConnected { member, standing });
+        }
+        Ok(Input::PeerStanding { member, standing })
+    }
+
+    /// Whether this member has taken itself for a new one, and hasn't heard from a leader since. It can't have published its name.
+    fn has_begun_as_new(&self) -> bool {
+        self.follows_rejoin_rule()
+            && self.start.may_lack_entries()
+            && !self.start.is_rejoining()
+            && self.term() <= BOOTSTRAP_TERM
+    }
+
+    /// Whether a caller with this cluster's ID shows that this member has founded the cluster a second time. The only voter knows all
+    /// members that its cluster has had, unless `--force-new-cluster` has removed some.
+    #[must_use]
+    pub fn is_former_peer(&self, caller: MemberId, standing: &Standing) -> bool {
+        let members = self.known_members();
+        self.follows_rejoin_rule()
+            && standing.knows_you
+            && members.get(caller).is_none()
+            && members.removed().next().is_none()
+            && self.is_leader()
+            && self.shared.is_only_voter()
+            && !self.shared.replica.change_is_pending()
+    }
+
+    /// Whether this member was removed before its start, and may continue as a new member with its peer URL.
+    #[must_use]
+    pub fn may_have_successor(&self) -> bool {
+        self.follows_rejoin_rule() && !self.start.is_published()
+    }
+
+    fn follows_rejoin_rule(&self) -> bool {
+        self.handshakes.may_rejoin && !self.is_in_trial()
+    }
+}
