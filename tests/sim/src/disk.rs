@@ -8,7 +8,7 @@
 //! | synced log | One bit changes, or one sector in the newest segment is zeroed. |
 //! | synced snapshots | One bit changes. |
 //! | free space | Some disks are small, and any disk can be full for a while. The partial file of a failed allocation stays. |
-//! | whole disk | It is replaced by an empty one. |
+//! | whole disk | It is replaced by an empty one, and may return (`lost_disks.rs`). |
 //!
 //! File lengths are durable at once.
 //!
@@ -191,6 +191,15 @@ impl SimDisk {
         for name in &names[skipped..] {
             self.snap.flip_bit(name, 20, 0);
         }
+    }
+
+    /// A disk with all that was written to this one.
+    pub(crate) fn copy(&self) -> Self {
+        let [wal, snap] = [&self.wal, &self.snap].map(|directory| directory.crash(&mut |_| u32::MAX));
+        let copy =
+            Self { wal, snap, with_flipped_values: self.with_flipped_values.clone(), size: self.size, is_full: false };
+        copy.join();
+        copy
     }
 
     pub fn replace(&mut self) {

@@ -228,7 +228,7 @@ impl Simulation {
     ///
     /// All members must run. A stopped one may lose the end of its log, and then waits for an answer of every other
     /// member, which a member with a refused disk can't give.
-    fn tolerates_data_loss(&self) -> bool {
+    pub(crate) fn tolerates_data_loss(&self) -> bool {
         let members = self.host_faults.iter().filter(|host_faults| !host_faults.removed).count();
         let is_undamaged = |at: usize| {
             let remembers = |process: &MemberProcess| process.serves_clients && !process.node.may_have_forgotten();
@@ -280,10 +280,10 @@ impl Simulation {
             FaultKind::BitFlip => disk.flip(&mut rng),
             FaultKind::LostWrite => disk.lose_sector(&mut rng),
             _ => {
-                disk.replace();
-                self.checkers.events.reset_host(host);
+                self.unmount_disk(host);
+                self.maybe_lose_second_disk(host);
                 // With its first flags, an only founder would found a second cluster.
-                if self.config.members == 1 {
+                if self.config.members == 1 && !self.rejoins.is_on {
                     self.hosts[at].config.initial.clear();
                 }
                 Some("a new disk".to_owned())

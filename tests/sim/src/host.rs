@@ -39,6 +39,7 @@ use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::log::recover::{holds_wal, note_empty_start, recover_selecting};
+use ringd_storage::log::rejoin_notes::RejoinNotes;
 use ringd_storage::log::sync::SyncOperation;
 use ringd_storage::log::wal::{SyncTicket, Wal, WalOptions};
 use ringd_storage::log::walk::WalkError;
@@ -236,7 +237,9 @@ impl Host {
         })?;
         let is_empty = recovered.entries.is_empty() && recovered.snapshot.is_none();
         // The first start may have been interrupted before it wrote the log of the new cluster.
-        let was_founding = || !self.config.initial.is_empty() && recovered.hard_state == HardState::default();
+        let is_rejoining = RejoinNotes::read(&self.disk.wal).map_err(|error| later(&error))?.is_rejoining;
+        let was_founding =
+            || !is_rejoining && !self.config.initial.is_empty() && recovered.hard_state == HardState::default();
         if is_empty && (if is_new { founds } else { was_founding() }) {
             recovered.write(bootstrap_log(&self.config.initial).records()).map_err(|error| later(&error))?;
         }

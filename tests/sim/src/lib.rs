@@ -12,11 +12,13 @@ pub mod events;
 pub mod faults;
 pub mod host;
 mod log_replay;
+mod lost_disks;
 #[doc(hidden)]
 pub mod marks;
 pub mod network;
 pub mod operator;
 mod progress;
+mod rejoin;
 pub mod rng;
 pub mod run;
 pub mod scenario;

@@ -27,6 +27,14 @@ pub enum Mark {
     Takeover,
     /// A leader in a trial has sent a checkpoint as its snapshot.
     SentCheckpoint,
+    /// A member has begun a log that replaces a lost one.
+    Rejoin,
+    /// Two of three members have lost their disks.
+    TwoLostDisks,
+    /// A member has started with a log that it had replaced, and has learned that.
+    OldDirectory,
+    /// A member has rejected the call of a copy of another one.
+    RejectedCopy,
 }
 
 impl Simulation {

@@ -200,7 +200,10 @@ impl Simulation {
         let member = MemberId::new(message.to);
         let Some(to) = self.host_of(member) else { return };
         let Some(message) = self.receive_from_stream(from, to, message) else { return };
-        if self.network.is_cut(from, to) || self.hosts[usize::from(to)].process.is_none() {
+        if self.network.is_cut(from, to)
+            || self.hosts[usize::from(to)].process.is_none()
+            || !self.admits_stream(from, to)
+        {
             self.maybe_report_unreachable(from, member);
             return;
         }
@@ -229,11 +232,15 @@ impl Simulation {
             return;
         }
         for (from_host, to_host) in [(from, to), (to, from)] {
-            let (sender, receiver) = (&self.hosts[usize::from(from_host)], &self.hosts[usize::from(to_host)]);
-            let Some(process) = &sender.process else { return };
-            let (incarnation, member, standing) = (receiver.incarnation, sender.id, process.node.standing(receiver.id));
-            let at = self.arrival(from_host, to_host);
-            self.queue.plan(at, SimEvent::Standing(to_host, incarnation, member, Box::new(standing)));
+            match self.take_response(from_host, to_host) {
+                Some(Input::PeerStanding { member, standing }) => {
+                    let (at, incarnation) =
+                        (self.arrival(from_host, to_host), self.hosts[usize::from(to_host)].incarnation);
+                    self.queue.plan(at, SimEvent::Standing(to_host, incarnation, member, Box::new(standing)));
+                }
+                Some(input) => self.give_input(to_host, input),
+                None => {}
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! The operator, who adds, removes and replaces members one at a time, through any member that serves clients, and requests
 //! full snapshots.
 //!
-//! If a member has lost its disk, or recovery refuses it, the operator removes the member and adds a new one with an
+//! If a member has lost its data and doesn't rejoin, the operator removes the member and adds a new one with an
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
 
 use ringd_core::cluster::membership::{MemberChange, MemberRejection};
@@ -105,6 +105,7 @@ impl Simulation {
         self.next_member += 1;
         self.host_faults[at].unused = true;
         self.hosts[at].disk.replace();
+        self.rejoins.applicants[at] = None;
         self.checkers.events.reset_host(host);
         self.hosts[at].id = MemberId::new(id);
         self.hosts[at].config = self.host_config(Vec::new());
@@ -146,6 +147,7 @@ impl Simulation {
     /// repeats the request if there is no answer.
     pub(crate) fn operate(&mut self) {
         self.queue.plan(self.now + 300 * MILLI, SimEvent::Operate);
+        self.advance_lost_disks();
         if self.healed_at.is_none() {
             self.grow();
             self.maybe_defragment();

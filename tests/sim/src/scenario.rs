@@ -15,6 +15,7 @@ use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::memory::Surviving;
+use ringd_storage::log::rejoin_notes::Loss;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::{AlarmKind, KeyWrite, WriteMethod};
 
@@ -207,6 +208,7 @@ impl ScenarioRunner {
             burst: Vec::new(),
             watches: BTreeMap::new(),
         };
+        runner.sim.rejoins.is_on = !words.iter().any(|word| word == "no-rejoin");
         runner.sim.network.transfer_time = transfer_time.map(duration).transpose()?;
         if words[0] == "cluster" {
             runner.settle()?;
@@ -555,10 +557,11 @@ impl ScenarioRunner {
             "fill-disk" => sim.hosts[at].disk.fill(true),
             "free-disk" => sim.hosts[at].disk.fill(false),
             "new-disk" => {
-                sim.hosts[at].disk.replace();
-                sim.checkers.votes.loses_data(sim.hosts[at].id.get());
+                sim.unmount_disk(host);
                 sim.data_loss_host = Some(host);
             }
+            "old-disk" => sim.mount_old_disk(host).then_some(()).ok_or("the host has lost no disk")?,
+            "copy" => sim.start_copies(host),
             "clock" => sim.hosts[at].clock_offset += duration(word(words, 2)?)? as i64,
             "flip" => {
                 let disk = &mut sim.hosts[at].disk;
@@ -615,8 +618,9 @@ impl ScenarioRunner {
 fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
     let Some(process) = &sim.hosts[host].process else {
         let faults = &sim.host_faults[host];
+        let is_damaged = sim.rejoins.applicants[host].as_ref().is_some_and(|it| it.loss == Some(Loss::Damaged));
         return state == "down"
-            || state == "disk-refused" && faults.start_rejected
+            || state == "disk-refused" && (faults.start_rejected || is_damaged)
             || state == "removed" && faults.removed;
     };
     match state {

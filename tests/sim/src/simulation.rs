@@ -30,10 +30,12 @@ use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::HostFaults;
 use crate::host::{Host, HostConfig, StartFailure};
 use crate::log_replay::VisibleState;
+use crate::lost_disks::LostDisks;
 use crate::marks::Mark;
 use crate::network::Network;
 use crate::operator::Operator;
 use crate::progress::Progress;
+use crate::rejoin::{Rejoins, StartStep};
 use crate::rng::Rng;
 use crate::scenario::ScenarioInbox;
 use crate::side_files::SideFiles;
@@ -97,6 +99,8 @@ pub struct Simulation {
     pub(crate) v2_watchers: Vec<V2Watcher>,
     pub(crate) v3_clients: Vec<V3Client>,
     pub(crate) operator: Operator,
+    pub(crate) rejoins: Rejoins,
+    pub(crate) lost_disks: LostDisks,
     /// Set until all members of a cluster from etcd have taken over.
     pub(crate) replacement: Option<Replacement>,
     pub(crate) secrets: Secrets,
@@ -168,6 +172,8 @@ impl Simulation {
             v2_watchers: (0..config.v2_watchers).map(|number| V2Watcher::new(seed, number)).collect(),
             v3_clients: (0..config.v3_clients).map(|number| V3Client::new(seed, number)).collect(),
             operator: Operator::default(),
+            rejoins: Rejoins::draw(seed),
+            lost_disks: LostDisks::new(seed),
             replacement: config.replaces_etcd.then(|| Replacement::new(seed, config.members, config.fault_period)),
             secrets: Secrets::default(),
             side_files: SideFiles::draw(seed, &config),
@@ -382,6 +388,11 @@ impl Simulation {
         }
         let (mut founds, mut is_proven) = (!self.hosts[at].config.initial.is_empty(), false);
         let is_empty = !ringd_storage::log::recover::holds_wal(&self.hosts[at].disk.wal).unwrap_or(true);
+        match self.apply_rejoin_rule(host, is_empty) {
+            StartStep::Usual => {}
+            StartStep::Join => founds = false,
+            StartStep::Wait => return,
+        }
         if founds && is_empty && self.config.auto_bootstrap {
             match self.bootstrap_decision(host) {
                 Some(decision) => {
@@ -408,6 +419,9 @@ impl Simulation {
         }
         match self.hosts[at].start(cluster, now, founds, is_proven, seed, random) {
             Ok(()) => {
+                let notes = self.rejoin_notes(host);
+                let process = self.hosts[at].process.as_mut().expect("the process was started");
+                process.node.set_rejoin_notes(notes, self.rejoins.is_on);
                 self.set_takeover_policy(host);
                 self.after_start(host);
             }
@@ -418,7 +432,7 @@ impl Simulation {
             Err(StartFailure::Refused(why)) => {
                 self.note(host, format_args!("recovery refuses the disk: {why}"));
                 if self.data_loss_host == Some(host) || self.host_faults[at].damage.is_some() {
-                    self.host_faults[at].start_rejected = true;
+                    self.start_with_damage(host);
                 } else {
                     self.fail(FailureClass::Correctness, format!("host {host} refuses its undamaged disk: {why}"));
                 }
@@ -515,7 +529,7 @@ impl Simulation {
             let Some(process) = &sender.process else { continue };
             let (member, mut standing) = (sender.id, process.node.standing(receiver));
             standing.format_level.get_or_insert(sender.config.format_level);
-            self.give_input(to, Input::PeerStanding { member, standing });
+            self.give_input(to, Input::PeerConnected { member, standing });
         }
         self.announce_capacities();
     }

@@ -235,6 +235,12 @@ impl Simulation {
                 let verdict = self.checkers.states.record_leader(id.get(), term.get());
                 self.fail_on_error(verdict);
             }
+            Notice::Published if process.node.is_rejoining() => {
+                self.fail(
+                    FailureClass::Liveness,
+                    format!("host {host} is ready, but the next lost disk would cost the quorum"),
+                );
+            }
             Notice::Published => (process.is_published, process.serves_clients) = (true, true),
             Notice::FormatLevel(FormatLevel::CURRENT) if self.config.format_level < FormatLevel::CURRENT => {
                 self.mark(Mark::Upgrade);

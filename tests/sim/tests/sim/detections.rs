@@ -3,7 +3,7 @@
 //! Scenarios survive changes of the code, and seeds don't. So a mutation only has a seed if that proves a checker of the random
 //! runs, or if scenarios lack the steps.
 
-use ringd_storage::mutation::{Mutation, ProgressMutation};
+use ringd_storage::mutation::{Mutation, ProgressMutation, RejoinMutation};
 use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
 use ringsim::run::run;
 use ringsim::scenario::Scenario;
@@ -12,6 +12,7 @@ const DAMAGED_DISKS: &str = include_str!("../../scenarios/damaged_disks.scenario
 const DAMAGED_VALUES: &str = include_str!("../../scenarios/damaged_values.scenario");
 const DURABILITY: &str = include_str!("../../scenarios/durability.scenario");
 const GROWN_CLUSTERS: &str = include_str!("../../scenarios/grown_clusters.scenario");
+const REJOINS: &str = include_str!("../../scenarios/rejoins.scenario");
 const SNAPSHOTS: &str = include_str!("../../scenarios/snapshots.scenario");
 const WATCHES: &str = include_str!("../../scenarios/watches.scenario");
 
@@ -44,7 +45,7 @@ impl Detection {
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(11, "is not linearizable"),
+            Mutation::ReadWithoutRound => seed(21, "is not linearizable"),
             Mutation::ForgetRefresh => seed(3, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(2, "has two events"),
@@ -96,7 +97,7 @@ impl Detection {
         let second_snapshot = |name| Self { run: Run::Scenario(SNAPSHOTS, name), text: "needs a second snapshot" };
         let (seed, text) = match mutation {
             ProgressMutation::DropFollowerEntries => (1005, "needs a second snapshot"),
-            ProgressMutation::KeepWaitingFiles => (1006, "refuses a write for lack of space"),
+            ProgressMutation::KeepWaitingFiles => (1135, "refuses a write for lack of space"),
             ProgressMutation::CountAbsentMembers => (1402, "although the quorum needs it"),
             ProgressMutation::HandOverDuringCatchUp => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
@@ -110,6 +111,16 @@ impl Detection {
             }
         };
         Self { run: Run::Seed(seed, 0), text }
+    }
+
+    pub const fn of_rejoin(mutation: RejoinMutation) -> Self {
+        let (name, text) = match mutation {
+            RejoinMutation::VoteAtOnce => ("rejoined_member_does_not_vote_before_it_has_caught_up", " votes in term "),
+            RejoinMutation::NeedNoWitnesses => ("two_of_three_members_do_not_rejoin", "expect l down"),
+            RejoinMutation::AcceptOldDirectory => ("old_directory_does_not_vote", " votes in term "),
+            RejoinMutation::AcceptCopy => ("copies_do_not_displace_a_member", " displaces it "),
+        };
+        Self { run: Run::Scenario(REJOINS, name), text }
     }
 
     /// Performs the run, and returns the message of its failure if that is the expected one.

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use ringd_storage::mutation::{MUTATIONS, Mutation, ProgressMutation, turn_on};
+use ringd_storage::mutation::{MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
 use ringsim::run::{fault_names, run, shrink};
 
 use crate::detections::{Detection, Run};
@@ -44,6 +44,16 @@ fn all_losses_of_progress_are_found() {
         let failure = Detection::of_progress(mutation).failure();
         ProgressMutation::turn_on(None);
         assert!(failure.is_some(), "{mutation:?} isn't found; {}", search_hint(mutation));
+    }
+}
+
+#[test]
+fn all_unsafe_rejoins_are_found() {
+    for mutation in RejoinMutation::ALL {
+        RejoinMutation::turn_on(Some(mutation));
+        let failure = Detection::of_rejoin(mutation).failure();
+        RejoinMutation::turn_on(None);
+        assert!(failure.is_some(), "{mutation:?} isn't found by its scenario");
     }
 }
 

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use ringd_core::state::memory_quota::MemoryCapacity;
-use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, ProgressMutation, turn_on};
+use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
 use ringd_storage::payload::FormatLevel;
-use ringsim::config::{FIRST_TAKEOVER_SEED, RunConfig};
+use ringsim::config::{FIRST_TAKEOVER_SEED, FaultKind, RunConfig};
 use ringsim::marks::Mark;
 use ringsim::run::run_with_marks;
 
@@ -22,11 +22,15 @@ const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 20
 /// A mark, the seeds that are searched for it, and the condition without which a run can't reach it.
 type MarkSearch = (Mark, Range<u64>, fn(&RunConfig) -> bool);
 
-const MARK_SEARCHES: [MarkSearch; 6] = [
+const MARK_SEARCHES: [MarkSearch; 9] = [
+    (Mark::TwoLostDisks, 1..1000, loses_disks),
+    (Mark::OldDirectory, 1..1000, loses_disks),
+    (Mark::RejectedCopy, 1..1000, loses_disks),
     (Mark::Upgrade, 1..1000, |config| config.format_level < FormatLevel::CURRENT),
     (Mark::Erasure, 1..1000, |config| config.erases),
     (Mark::FullMemory, 1..3000, |config| config.memory != MemoryCapacity::UNLIMITED),
-    (Mark::OutdatedTransfer, 1..3000, |config| config.lagging_bytes == u64::MAX),
+    // Few seeds reach this state, so the search starts shortly before one that does.
+    (Mark::OutdatedTransfer, 1700..4700, |config| config.lagging_bytes == u64::MAX),
     (Mark::Takeover, TAKEOVER_SEEDS, |config| config.replaces_etcd),
     (Mark::SentCheckpoint, TAKEOVER_SEEDS, |config| config.replaces_etcd),
 ];
@@ -96,6 +100,23 @@ fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
     })
 }
 
+fn loses_disks(config: &RunConfig) -> bool {
+    config.members >= 3 && config.fault_interval(FaultKind::DiskReplaced) > 0
+}
+
+/// Like [`find_mutation`].
+fn find_unsafe_rejoin(mutation: RejoinMutation) -> Option<String> {
+    let text = match mutation {
+        RejoinMutation::NeedNoWitnesses => "only one of three members has data",
+        RejoinMutation::AcceptOldDirectory => "serves with an old directory",
+        _ => Detection::of_rejoin(mutation).text,
+    };
+    (1..2000).filter(|seed| loses_disks(&RunConfig::draw(*seed, 0))).find_map(|seed| {
+        let what = Detection { run: Run::Seed(seed, 0), text }.failure()?;
+        Some(format!("seed {seed}: {what:.120}"))
+    })
+}
+
 fn find_mark((mark, seeds, is_possible): MarkSearch) -> Option<String> {
     let mut seeds = seeds.filter(|seed| is_possible(&RunConfig::draw(*seed, 0)));
     seeds.find(|seed| run_with_marks(*seed).1.contains(&mark)).map(|seed| format!("seed {seed}"))
@@ -128,6 +149,11 @@ fn main() -> ExitCode {
         search(format!("{mutation:?}"), &|| find_loss_of_progress(mutation));
     }
     ProgressMutation::turn_on(None);
+    for mutation in RejoinMutation::ALL {
+        RejoinMutation::turn_on(Some(mutation));
+        search(format!("{mutation:?}"), &|| find_unsafe_rejoin(mutation));
+    }
+    RejoinMutation::turn_on(None);
     for mark in MARK_SEARCHES {
         search(format!("{:?}", mark.0), &|| find_mark(mark.clone()));
     }

@@ -19,7 +19,7 @@ fn assert_reached(mark: Mark, seeds: &[u64]) {
 #[test]
 fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
     let mut counts = [0; FAULT_KINDS.len()];
-    for seed in [1, 2, 5, 7, 8, 12, 108] {
+    for seed in [1, 2, 5, 7, 8, 10, 12, 108] {
         let outcome = run(seed, 0, false);
         assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
         counts.iter_mut().zip(outcome.counts).for_each(|(sum, count)| *sum += count);
@@ -47,6 +47,13 @@ fn the_memory_is_full_under_faults() {
 }
 
 #[test]
+fn members_rejoin_under_faults() {
+    assert_reached(Mark::TwoLostDisks, &[7]);
+    assert_reached(Mark::OldDirectory, &[7]);
+    assert_reached(Mark::RejectedCopy, &[6]);
+}
+
+#[test]
 fn etcd_is_replaced_under_faults() {
     assert_reached(Mark::Takeover, &[1, 6].map(|offset| FIRST_TAKEOVER_SEED + offset));
     assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED]);
@@ -54,7 +61,7 @@ fn etcd_is_replaced_under_faults() {
 
 #[test]
 fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
-    assert_reached(Mark::OutdatedTransfer, &[1143]);
+    assert_reached(Mark::OutdatedTransfer, &[1716]);
 }
 
 #[test]
