@@ -264,6 +264,7 @@ impl SettingValues {
             joining,
             proxy,
             force_new_cluster: self.bool(flag!("force-new-cluster")),
+            rejoin: self.bool(flag!("ringd-rejoin")),
             skip_unreadable_entries: self.bool(flag!("ringd-skip-unreadable-entries")),
             allow_old_etcd: self.bool(flag!("ringd-allow-old-etcd")),
             is_takeover_manual: self.has(choice!("ringd-takeover", "manual")),

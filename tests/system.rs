@@ -30,6 +30,7 @@ pub mod cluster {
     mod outages;
     mod permissions;
     mod planted;
+    mod rejoin;
     mod rounds;
     mod startup;
 }

@@ -60,6 +60,8 @@ pub struct Config {
     pub proxy: ProxySettings,
     /// Start a new cluster that has only this member and its data.
     pub force_new_cluster: bool,
+    /// `--ringd-rejoin`.
+    pub rejoin: bool,
     /// `--ringd-skip-unreadable-entries`.
     pub skip_unreadable_entries: bool,
     /// `--ringd-allow-old-etcd`.

@@ -14,6 +14,7 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::recover::clear_tail_cut;
+use ringd_storage::log::rejoin_notes::Loss;
 
 use super::auth::access::AccessControl;
 use super::auth::credentials::Credentials;
@@ -21,10 +22,11 @@ use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
 use super::boot::StartError;
 use super::boot::etcd::join;
+use super::boot::identity::token_hash;
 use super::boot::load::LoadProgress;
 use super::boot::open::{Opened, Resources, given_peer_urls, open_node};
 use super::boot::role::{self, ProcessRole};
-use super::boot::{check, directory};
+use super::boot::{check, directory, rejoin};
 use super::clients::call::deliver;
 use super::clients::connection::engine::Engine;
 use super::clients::connection::listener::ConnectionLimits;
@@ -44,12 +46,13 @@ use super::member::{compaction, differing, erasure, install, place, quorum, rele
 use super::memory::budget::MemoryBudget;
 use super::memory::guard;
 use super::memory::limits::MemoryLimits;
+use super::net::callers::Callers;
 use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
 use super::net::tls::files::{TlsContext, TlsPurpose};
 use super::net::{peer_secret, tls};
-use super::peers::accept;
 use super::peers::streams::PeerStreams;
+use super::peers::{accept, admission};
 use super::root_password;
 use super::searches::HistoryFiles;
 use super::{peers, proxy};
@@ -122,10 +125,23 @@ pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
             }
             StopReason::Removed => {
                 stop_cleanly(&streams, "this member was removed").await;
+                restart_as_successor(config, &streams).await;
                 Ok(())
             }
         }
     })
+}
+
+/// Restarts a removed member if its cluster has a new one with its peer URL. Start scripts remove a member and add it again.
+async fn restart_as_successor(config: &Config, streams: &PeerStreams) {
+    let (own, is_possible) = {
+        let node = streams.member.node.borrow();
+        (Identity { cluster: node.config().cluster, member: node.config().id }, node.may_have_successor())
+    };
+    let peers = streams.member.peers.all().iter().map(|peer| peer.urls()).collect();
+    if is_possible && rejoin::has_successor(config, &streams.tls, own, peers).await {
+        admission::give_up_log(streams, Loss::Removed, "the cluster has a new member with the peer URL of this one");
+    }
 }
 
 enum StopReason {
@@ -183,7 +199,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
 
     let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
-    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.threshold()));
+    let callers = Callers::new(secret.clone(), token_hash(config));
+    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.threshold(), callers));
     pre_start.replaces_etcd.set(resources.is_none());
 
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
@@ -217,10 +234,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
 
     let recovery_begun = clock::monotonic();
-    let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
     let Opened { mut node, files, wal, snapshot, identity, initial_members, tail_cut_reason, trial, resources } =
-        open_node(config, &peer_tls, on_founding, on_progress, resources).await?;
+        open_node(config, &peer_tls, &pre_start.callers, on_progress, resources).await?;
     let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
     node.set_takeover_policy(TakeoverPolicy {
@@ -246,7 +262,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
-    if config.restore_from.as_ref().is_some_and(|source| source.is_dir()) {
+    if config.restore_from.as_ref().is_some_and(|source| source.is_dir()) || node.has_rejoined() {
         archive.iter().for_each(|archive| archive.replace_earlier());
     }
     let wal_dir = directory.wal().clone();
@@ -277,6 +293,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
             has_peer_secret: secret.is_some(),
             is_strict: config.strict_permissions,
         },
+        cluster_token: token_hash(config),
         log_clients: config.log_clients,
         etcd_version: config.etcd_version.clone(),
         limits: RequestLimits { http1: config.limits, v3: config.v3_limits },
@@ -290,7 +307,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let front = Frontend::new(Rc::clone(&member), options);
 
     let own_urls = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
-    let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, own_urls);
+    let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, own_urls, !config.force_new_cluster);
 
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(Rc::clone(&peer_tls))).detach();
@@ -490,7 +507,12 @@ async fn remove_tail_cut_note(member: Rc<LocalMember>, wal_dir: FsMedium) {
         member.signals.note_obsolete.wait().await;
         let medium = wal_dir.clone();
         match glommio::executor().spawn_blocking(move || clear_tail_cut(&medium)).await {
-            Ok(()) => member.input(Input::TailCutFileRemoved),
+            Ok(()) => {
+                if member.node.borrow().has_rejoined() {
+                    tracing::info!("this member has caught up, and votes again");
+                }
+                member.input(Input::TailCutFileRemoved);
+            }
             Err(error) => {
                 die(&format!("cannot remove the note about lost log entries in {}: {error}", wal_dir.path().display()))
             }
@@ -593,7 +615,8 @@ mod tests {
         executor::build().unwrap().run(async {
             let tls = TlsContext::open(&config.peer_tls, Vec::new(), TlsPurpose::Members, Rc::default());
             let resources = Resources::open(&config).unwrap();
-            let opened = open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), resources).await.unwrap();
+            let opened =
+                open_node(&config, &Rc::new(tls.unwrap()), &Callers::default(), |_| (), resources).await.unwrap();
             let Resources { directory, usage, memory, .. } = opened.resources;
             let keep = KeepPolicy { snapshots: 1, layers: 1 };
             let log = LogManager::new(opened.wal, (directory.snap().clone(), keep), None, usage);

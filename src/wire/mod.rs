@@ -14,6 +14,7 @@ pub mod http_response;
 pub mod http_response_parser;
 pub mod peer_frame;
 pub mod peer_handshake;
+pub(crate) mod peer_headers;
 pub mod peer_proof;
 pub mod tls;
 pub mod trace_context;

@@ -9,7 +9,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use protobuf::Message as _;
-use ringd_storage::ids::{MemberId, RaftIndex, Revision, Term};
+use ringd_storage::ids::{Generation, MemberId, RaftIndex, Revision, Term, UnixNanos};
 use ringd_storage::payload::protobuf::{self as proto, Malformed};
 
 use super::peer_proof::PROOF_BYTES;
@@ -46,6 +46,7 @@ const KIND_PROOF: u8 = 6;
 const KIND_VALUE: u8 = 7;
 const KIND_MEMORY: u8 = 8;
 const KIND_CAPACITY: u8 = 9;
+const KIND_GENERATION: u8 = 10;
 
 /// Invalid data from another member. The connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,6 +89,8 @@ pub enum Frame {
     MemoryIsFull(bool),
     /// The sender's capacity for fixed memory in bytes. Members below format level 5 don't know this frame.
     Capacity(u64),
+    /// A member and its latest known generation, as three numbers (u64). Only for members whose handshake has a presence.
+    Generation(MemberId, Generation),
     /// The proof that the sender has the shared secret (see [`super::peer_proof`]). `None` means that the proof of the
     /// receiver was wrong.
     Proof(Option<[u8; PROOF_BYTES]>),
@@ -197,6 +200,15 @@ impl Outbox {
     pub fn push_capacity(&mut self, bytes: u64) {
         self.seal();
         append_number(&mut self.bytes, KIND_CAPACITY, bytes);
+    }
+
+    /// Adds a [`Frame::Generation`].
+    pub(crate) fn push_generation(&mut self, member: MemberId, generation: Generation) {
+        self.seal();
+        let start = self.bytes.len();
+        begin_frame(&mut self.bytes, KIND_GENERATION);
+        self.bytes.extend([member.get(), generation.rejoins, generation.at.get()].map(u64::to_le_bytes).as_flattened());
+        end_frame(&mut self.bytes, start);
     }
 
     /// Adds a ping, which the receiver answers with the same number.
@@ -339,6 +351,13 @@ pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         KIND_CHUNK => Frame::Chunk(payload),
         KIND_STORED => Frame::Stored(flag("result of a snapshot transfer")?),
         KIND_MEMORY => Frame::MemoryIsFull(flag("report about memory")?),
+        KIND_GENERATION => {
+            let (&[member, rejoins, at], []) = payload.as_chunks() else {
+                return Err(FrameError::Layout("generation"));
+            };
+            let [member, rejoins, at] = [member, rejoins, at].map(u64::from_le_bytes);
+            Frame::Generation(MemberId::new(member), Generation { rejoins, at: UnixNanos::new(at) })
+        }
         KIND_CAPACITY => Frame::Capacity(number(&payload)?),
         KIND_VALUE => Frame::Value(value_message(payload)?),
         KIND_PROOF if payload.is_empty() => Frame::Proof(None),
@@ -537,7 +556,8 @@ mod tests {
         for end in [&[0; 4][..], &[2, 0, 0, 0, 1, b'k'], &[1, 0, 0, 0, 4, b'k'], &[1, 0, 0, 0, 0, b'k', b'v']] {
             assert_eq!(value_frame(end), Err(FrameError::Layout("message about a value")), "{end:?}");
         }
-        assert_eq!(read_all(&frame(10, &[])), Err(FrameError::Layout("unknown kind")));
+        assert_eq!(read_all(&frame(11, &[])), Err(FrameError::Layout("unknown kind")));
+        assert_eq!(read_all(&frame(KIND_GENERATION, &[0; 25])), Err(FrameError::Layout("generation")));
         assert_eq!(read_all(&frame(KIND_PROOF, &[0; 31])), Err(FrameError::Layout("proof")));
         assert_eq!(read_all(&frame(KIND_MESSAGES, &[1, 0, 0])), Err(FrameError::Layout("message length")));
         assert_eq!(read_all(&frame(KIND_MESSAGES, &[9, 0, 0, 0, 8])), Err(FrameError::Layout("message length")));

@@ -18,7 +18,7 @@ pub const STREAM_PATH: &str = "/raft/stream";
 pub const SNAPSHOT_PATH: &str = "/raft/snapshot";
 /// The value of `Upgrade`.
 const UPGRADE: &str = "ringd-raft";
-/// Maximum number of headers. ringd sends at most eleven.
+/// Maximum number of headers. ringd sends at most twelve.
 const HEADERS_MAX: usize = 32;
 /// Maximum number of peer URLs in a handshake. Further ones are ignored.
 pub(super) const URLS_MAX: usize = 16;
@@ -85,12 +85,17 @@ pub enum HandshakeVerdict {
     Unknown,
     /// Only one of the members has a secret, or their secrets differ.
     OtherSecret,
-    /// The receiver is receiving another snapshot, or is stopping.
+    /// The receiver is receiving another snapshot, is stopping, or objects to the process or the log of the sender.
     Busy,
 }
 
 /// Appends the request of a handshake.
 pub fn render_request(out: &mut Vec<u8>, host: &str, handshake: &Handshake) {
+    render_request_with(out, host, handshake, "");
+}
+
+/// Like [`render_request`], with further header `lines`.
+pub(crate) fn render_request_with(out: &mut Vec<u8>, host: &str, handshake: &Handshake, lines: &str) {
     let path = match handshake.purpose {
         StreamPurpose::Messages => STREAM_PATH,
         StreamPurpose::Snapshot { .. } => SNAPSHOT_PATH,
@@ -109,6 +114,7 @@ pub fn render_request(out: &mut Vec<u8>, host: &str, handshake: &Handshake) {
         text.push_str(&format!("{BYTES}: {bytes}\r\n"));
     }
     text.push_str(&nonce_header(handshake.nonce));
+    text.push_str(lines);
     out.extend_from_slice(text.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
@@ -217,6 +223,18 @@ pub fn render_verdict(
     standing: &Standing,
     nonce: Option<Nonce>,
 ) {
+    render_verdict_with(out, verdict, (cluster, own), standing, nonce, "");
+}
+
+/// Like [`render_verdict`], with further header `lines`.
+pub(crate) fn render_verdict_with(
+    out: &mut Vec<u8>,
+    verdict: &HandshakeVerdict,
+    (cluster, own): (ClusterId, MemberId),
+    standing: &Standing,
+    nonce: Option<Nonce>,
+    lines: &str,
+) {
     let (status, body) = match verdict {
         HandshakeVerdict::Accepted => ("101 Switching Protocols", ""),
         HandshakeVerdict::ForeignCluster(_) => ("412 Precondition Failed", "cluster ID mismatch\n"),
@@ -241,7 +259,7 @@ pub fn render_verdict(
             body.len()
         )
     };
-    out.extend_from_slice(format!("HTTP/1.1 {status}\r\n{ids}{rest}{body}").as_bytes());
+    out.extend_from_slice(format!("HTTP/1.1 {status}\r\n{ids}{lines}{rest}{body}").as_bytes());
 }
 
 /// The head of a response from another member. Fields are `None` if the response doesn't contain them.

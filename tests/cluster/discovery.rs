@@ -93,11 +93,14 @@ fn check_discovery(service: &DiscoveryService, scratch: &Path) {
     instances[0].wait_until_served(&server);
     assert!(server.stderr().contains("discovery token ignored since a cluster has already been initialized"));
     server.kill();
-    // A member without its data is refused, because it may have voted.
+    // A member without its data may have voted, so it can only rejoin.
     std::fs::remove_dir_all(&instances[0].data_dir).expect("a directory");
-    let log = wait_for_exit(instances[0].ringd(&["--discovery", &token]), 1);
+    let log = wait_for_exit(instances[0].ringd(&["--discovery", &token, "--ringd-rejoin=false"]), 1);
     assert!(log.contains("has previously registered with discovery service token"), "{log}");
     assert!(!instances[0].data_dir.join("member").exists());
+    let server = instances[0].ringd(&["--discovery", &token]);
+    instances[0].wait_until_served(&server);
+    assert_eq!(instances[0].request("GET", "/v2/keys/a", "").json()["node"]["value"], "1");
 }
 
 #[test]

@@ -13,8 +13,8 @@ const EXISTING: &str = "--initial-cluster-state=existing";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 #[test]
-fn a_member_without_its_data_refuses_to_bootstrap_its_cluster_again() {
-    let mut cluster = Cluster::new(3, &[]).with_elections().started();
+fn without_rejoins_a_member_refuses_to_bootstrap_its_cluster_again() {
+    let mut cluster = Cluster::new(3, &["--ringd-rejoin=false"]).with_elections().started();
     let initial = cluster.initial(&[0, 1, 2]);
     let lost = cluster.leader();
     cluster.request(lost, "PUT", "/v2/keys/a", "value=1");

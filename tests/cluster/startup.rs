@@ -141,7 +141,7 @@ fn auto_members_restart_with_the_same_flags() {
 }
 
 #[test]
-fn an_auto_member_that_names_no_other_starts_a_new_cluster_after_data_loss() {
+fn an_auto_member_that_names_no_other_starts_a_new_cluster_only_without_rejoins() {
     let mut cluster = Cluster::new(2, &[AUTO]).with_elections();
     let alone = cluster.initial(&[0]);
     cluster.spawn(0, &alone, &[]);
@@ -153,7 +153,7 @@ fn an_auto_member_that_names_no_other_starts_a_new_cluster_after_data_loss() {
     let before = cluster_id(&cluster, 0);
     assert_eq!(cluster_id(&cluster, 1), before);
     cluster.destroy(0);
-    cluster.spawn(0, &alone, &[]);
+    cluster.spawn(0, &alone, &["--ringd-rejoin=false"]);
     cluster.wait_until_served(0);
     assert_ne!(cluster_id(&cluster, 0), before);
     wait_until("both members to log the mismatch", || {
@@ -161,9 +161,9 @@ fn an_auto_member_that_names_no_other_starts_a_new_cluster_after_data_loss() {
     });
     put(&cluster, 0, "b");
     assert_eq!(cluster.request(1, "GET", "/v2/keys/a", "").status, 200, "the other member keeps its data");
-    // If `--initial-cluster` names the other member, m0 finds its old cluster.
+    // By default, m0 finds its old cluster, although that has a random ID.
     cluster.destroy(0);
-    start(&mut cluster, 0);
+    cluster.spawn(0, &alone, &[]);
     let found = format!("joining the existing cluster {before}");
     wait_until("the member to find its cluster", || cluster.log(0).contains(&found));
 }

@@ -126,5 +126,8 @@ fn a_member_of_a_cluster_whose_segment_is_lost_ends() {
     truncate(&tail_segment(&cluster.nodes[follower].data_dir));
 
     let (code, log) = cluster.wait_for_exit(follower);
-    assert!(code == Some(1) && log.contains(".wal was truncated") && log.contains("replace this member"), "{log}");
+    assert!(
+        code == Some(1) && log.contains(".wal was truncated") && log.contains("start it again to repair it"),
+        "{log}"
+    );
 }

@@ -81,3 +81,15 @@ fn a_member_that_has_started_before_etcd_explains_how_to_join() {
     cluster.put(0, "key", "value");
     cluster.wait_for_equal_hashes();
 }
+
+#[test]
+fn a_first_member_without_its_data_founds_no_cluster_beside_etcd() {
+    let mut cluster = Replacement::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]);
+    cluster.start_etcd();
+    let second = cluster.add_voter(0);
+    cluster.start(second, Etcd);
+
+    cluster.destroy(0);
+    cluster.members[0].ringd_flags = vec![format!("--initial-cluster={}", cluster.initial(&[0]))];
+    assert!(cluster.refused(0, Ringd).contains("has already been bootstrapped"));
+}

@@ -116,10 +116,11 @@ impl Instance {
         command
     }
 
-    /// The command line of the only member of a cluster.
+    /// The command line of the only member of a cluster. It doesn't spend a second on listening for former peers.
     pub fn command(&self) -> Command {
         let mut command = self.command_of(&ringd_program());
-        command.args(["--initial-cluster", &format!("{}={}", self.name, self.peer_url)]).args(&self.flags);
+        command.args(["--initial-cluster", &format!("{}={}", self.name, self.peer_url)]);
+        command.arg("--ringd-rejoin=false").args(&self.flags);
         command
     }
 

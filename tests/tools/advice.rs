@@ -221,17 +221,12 @@ fn the_printed_commands_replace_a_damaged_member() {
         // The list of members is in the first frames of the log, which stay intact.
         let segment = tail_segment(&data_dir);
         flip_bit(&segment, 4096 + (last_used_byte(&segment) - 4096) / 2);
-        cluster.restart(0);
+        cluster.spawn(0, &cluster.initial(&[0]), &["--ringd-rejoin=false"]);
         let (code, log) = cluster.wait_for_exit(0);
         assert_eq!(code, Some(1), "{log}");
-        if members == 2 {
-            assert!(log.contains("restart the other member once with --force-new-cluster"), "{log}");
-            cluster.kill(1);
-            let initial = cluster.initial(&[0, 1]);
-            cluster.spawn(1, &initial, &["--force-new-cluster"]);
-            cluster.wait_until_served(1);
-        }
-        replace_member(&mut cluster, 0, &log);
+        Shell::new().output(find_command(&commands(&without_ring_advice(&log)), "mv"), "");
+        cluster.restart(0);
+        cluster.wait_until_served(0);
         cluster.wait_until_equal();
         put_keys_through(&cluster, 0, 50);
         let old_data = PathBuf::from(format!("{}.damaged", data_dir.display()));
@@ -241,17 +236,26 @@ fn the_printed_commands_replace_a_damaged_member() {
 
 #[test]
 fn the_printed_commands_replace_a_member_without_data() {
-    let mut cluster = Cluster::new(3, &["--strict-reconfig-check=true"]).with_elections().started();
-    put_keys_through(&cluster, 0, 10);
-    cluster.destroy(0);
-    // The new leader has applied all entries, so it knows that member 0 has started before.
-    cluster.leader();
-    let initial = cluster.initial(&[0, 1, 2]);
-    cluster.spawn(0, &initial, &[]);
-    let (code, log) = cluster.wait_for_exit(0);
-    assert!(code == Some(1) && log.contains("has already been bootstrapped: "), "{log}");
-    replace_member(&mut cluster, 0, &log);
-    cluster.wait_until_equal();
+    for members in [3, 2] {
+        let flags = ["--strict-reconfig-check=true", "--ringd-rejoin=false"];
+        let mut cluster = Cluster::new(members, &flags).with_elections().started();
+        put_keys_through(&cluster, 0, 10);
+        // The others have then applied the entry which shows that member 0 has started.
+        cluster.wait_until_equal();
+        cluster.destroy(0);
+        let initial = cluster.initial(&cluster.all());
+        cluster.spawn(0, &initial, &[]);
+        let (code, log) = cluster.wait_for_exit(0);
+        assert!(code == Some(1) && log.contains("has already been bootstrapped: "), "{log}");
+        if members == 2 {
+            assert!(log.contains("restart the other member once with --force-new-cluster"), "{log}");
+            cluster.kill(1);
+            cluster.spawn(1, &initial, &["--force-new-cluster"]);
+            cluster.wait_until_served(1);
+        }
+        replace_member(&mut cluster, 0, &log);
+        cluster.wait_until_equal();
+    }
 }
 
 /// The value of a variable that `member add` prints.

@@ -70,7 +70,7 @@ impl<M: Medium> MemberCore<'_, M> {
 
         // The only voter keeps running, because its memory has the only complete copy of the data.
         if log.has_lost_segment() && !node.shared.is_only_voter() {
-            let message = "the log lacks entries that this member has acknowledged: replace this member";
+            let message = "the log lacks entries that this member has acknowledged: start it again to repair it";
             effects.fatal.get_or_insert_with(|| message.to_owned());
         }
     }

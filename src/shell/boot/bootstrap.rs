@@ -2,7 +2,7 @@
 //! contains the restart with `--force-new-cluster`.
 //!
 //! 1. If another member reports that this member has already started in the cluster, this member doesn't bootstrap the
-//!    cluster again with an empty log.
+//!    cluster again with an empty log. This is left for trials and `--ringd-rejoin=false`, because `rejoin.rs` comes first.
 //! 2. A member with an empty data directory may have lost its data. Unless all other members confirm that this member
 //!    never had any data, this possibility is recorded in the WAL directory before the log is created, and the member
 //!    doesn't vote until it has caught up.
@@ -12,24 +12,28 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::ids::{ClusterId, MemberId};
+use ringd_storage::ids::{ClusterId, Generation, MemberId};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
-use ringd_storage::log::recover::{Recovered, note_empty_start};
+use ringd_storage::log::recover::Recovered;
 use ringd_storage::log::remedy;
 use ringd_storage::payload::members::KnownMember;
 
-use super::etcd::join::ask_cluster;
 use super::identity::{ClusterFacts, FirstStart, founding_identity, initial_members};
-use super::{StartError, peer_urls};
+use super::survey::{Response, Survey};
+use super::{StartError, peer_urls, role};
+use crate::api::v2::discovery::DiscoveryError;
 use crate::config::ClusterState;
 use crate::config::server::Config;
-use crate::config::url::{self, Url};
-use crate::core::cluster::bootstrap::{ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, decide};
+use crate::config::url;
+use crate::core::cluster::bootstrap::{
+    ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, choose_archive, decide,
+};
 use crate::core::cluster::membership::Member;
 use crate::core::raft::entries::Append;
+use crate::core::raft::replica::LogPosition;
 use crate::shell::host::random::random_u64;
-use crate::shell::host::{clock, supervisor};
+use crate::shell::host::supervisor;
 use crate::shell::net::tls::files::TlsContext;
 
 /// Time limit for the answer from one URL of another member.
@@ -38,62 +42,85 @@ const ASK_LIMIT: Duration = Duration::from_secs(1);
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
 /// Number of these rounds per log message.
 const ROUNDS_PER_MESSAGE: u32 = 10;
-/// Like [`ASK_LIMIT`], with `--initial-cluster-state auto`. Members answer immediately, unless the machine or the network is
-/// slow.
-const AUTO_ASK_LIMIT: Duration = Duration::from_secs(5);
-/// Pause after the first round of questions. It is short, because the members are often started together.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Longest pause between rounds.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Time before the first warning, so that members which are started one after the other cause none.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How often to notify systemd that the start continues.
-const NOTIFY_EVERY: Duration = Duration::from_secs(5);
 
-/// Determines the identity of this member. May wait for answers of other members.
+/// What `--ringd-restore-from` means for the founding of a cluster.
+pub(super) enum Restoring {
+    /// There is no such flag, or all founders restore the same file.
+    Together,
+    /// Each founder has its own archive, and this one ends with this entry.
+    Archive(LogPosition),
+    /// The flag can't be used for this reason, which only matters if no cluster exists.
+    Failed(String),
+}
+
+impl Restoring {
+    pub const fn archive_end(&self) -> Option<LogPosition> {
+        if let Self::Archive(end) = self { Some(*end) } else { None }
+    }
+}
+
+pub(super) enum Attempt {
+    Start(FirstStart),
+    /// Why this member waits and what to do, and details that may differ in each round.
+    Wait(String, String),
+}
+
+/// Tries to determine the identity of this member from the answers of the others.
 ///
 /// # Errors
 /// [`StartError::Config`] with etcd's message, or [`StartError::Io`].
-pub async fn begin(config: &Config, tls: &Rc<TlsContext>, wal_dir: &FsMedium) -> Result<FirstStart, StartError> {
-    peer_urls::check(config).await.map_err(StartError::Config)?;
-    let first_start = match config.initial_cluster_state {
-        ClusterState::New => bootstrap(config, tls).await?,
-        ClusterState::Existing => join(config, tls).await?,
-        ClusterState::Auto if is_only_member(config) => bootstrap_alone(config)?,
-        ClusterState::Auto => decide_by_others(config, tls).await,
-    };
-    if first_start.members.len() > 1 && first_start.may_have_forgotten && first_start.etcd.is_none() {
-        note_empty_start(wal_dir)?;
-    }
-    Ok(first_start)
+pub(super) async fn attempt(config: &Config, survey: &Survey, restoring: &Restoring) -> Result<Attempt, StartError> {
+    let own = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
+    Ok(match (config.initial_cluster_state, restoring) {
+        (_, Restoring::Failed(why)) if !survey.facts().any(|facts| facts.had_election && facts.etcd.is_none()) => {
+            return Err(StartError::Config(why.clone()));
+        }
+        // The discovery service knows this member, but no cluster does.
+        (ClusterState::Existing, _) if is_discovered(config) => {
+            return Err(StartError::Config(role::explain(config, &DiscoveryError::DuplicateId)));
+        }
+        (ClusterState::Existing, _) => join(config, survey).await?,
+        (ClusterState::New, Restoring::Together) => Attempt::Start(bootstrap(config, own, survey).await?),
+        (_, Restoring::Together | Restoring::Archive(_)) if is_only_member(config) => {
+            Attempt::Start(bootstrap_alone(config, own)?)
+        }
+        _ => decide_by_others(config, own, survey, restoring).await?,
+    })
 }
 
-fn other_urls(config: &Config) -> Vec<&Url> {
-    config.initial_cluster.iter().filter(|(name, _)| **name != config.name).flat_map(|(_, urls)| urls).collect()
-}
-
-async fn bootstrap(config: &Config, tls: &Rc<TlsContext>) -> Result<FirstStart, StartError> {
-    let identity = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
-    let responses = ask_others(config, tls, ASK_LIMIT).await;
-    for ClusterFacts { cluster, members, .. } in responses.iter().filter_map(|(_, response)| response.as_ref().ok()) {
-        let known = members.iter().find(|member| member.id == identity.member);
-        if *cluster == identity.cluster && known.is_some_and(|own| !own.client_urls.is_empty()) {
+async fn bootstrap(config: &Config, identity: Identity, survey: &Survey) -> Result<FirstStart, StartError> {
+    let of_cluster = || survey.facts().filter(|facts| facts.cluster == identity.cluster);
+    for ClusterFacts { members, .. } in of_cluster() {
+        if members.iter().any(|member| member.id == identity.member && !member.client_urls.is_empty()) {
             return Err(StartError::Config(already_bootstrapped(config, identity.member, members)));
         }
     }
 
     // etcd's first entries differ from ringd's, so this member gets them from the leader.
-    let mut answers = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
-    if let Some(facts) = answers.find(|facts| facts.cluster == identity.cluster && facts.etcd.is_some()) {
+    if let Some(facts) = of_cluster().find(|facts| facts.etcd.is_some()) {
         return Ok(joining(identity, facts));
     }
 
-    let may_have_forgotten = conclude(config, identity, &responses).await != Decision::Bootstrap;
-    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten, etcd: None })
+    let may_have_forgotten = conclude(config, identity, survey.configured()).await != Decision::Bootstrap;
+    Ok(founding(config, identity, may_have_forgotten))
 }
 
-fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
-    FirstStart { identity, members: facts.members.clone(), founds: false, may_have_forgotten: true, etcd: facts.etcd }
+fn founding(config: &Config, identity: Identity, may_have_forgotten: bool) -> FirstStart {
+    let (members, generation) = (initial_members(config), Generation::default());
+    FirstStart { identity, members, founds: true, may_have_forgotten, generation, is_rejoin: false, etcd: None }
+}
+
+pub(super) fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
+    let (members, generation) = (facts.members.clone(), facts.presence.generation(identity.member));
+    FirstStart {
+        identity,
+        members,
+        founds: false,
+        may_have_forgotten: true,
+        generation,
+        is_rejoin: false,
+        etcd: facts.etcd,
+    }
 }
 
 /// etcd's message, with advice.
@@ -112,16 +139,28 @@ pub(super) fn already_bootstrapped(config: &Config, own: MemberId, members: &[Me
     )
 }
 
-async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartError> {
-    let facts = find_cluster(config, tls).await?;
-    let own = peer_urls::match_members(&config.initial_cluster, &facts.members, &config.name).await;
-    Ok(joining(Identity { cluster: facts.cluster, member: own.map_err(StartError::Config)? }, &facts))
+async fn join(config: &Config, survey: &Survey) -> Result<Attempt, StartError> {
+    let Some(facts) = survey.newest_list() else {
+        return Ok(Attempt::Wait(explain_silence(survey)?, String::new()));
+    };
+
+    // etcd demands the exact list of members.
+    let is_strict = facts.etcd.is_some() || !config.rejoin;
+    let member = match peer_urls::find_own(config, &facts.members).await.filter(|_| !is_strict) {
+        Some(own) => own,
+        None => peer_urls::match_members(&config.initial_cluster, &facts.members, &config.name)
+            .await
+            .map_err(StartError::Config)?,
+    };
+    Ok(Attempt::Start(joining(Identity { cluster: facts.cluster, member }, facts)))
 }
 
-/// Asks the other members of `--initial-cluster` until one with data answers.
-pub(super) async fn find_cluster(config: &Config, tls: &TlsContext) -> Result<ClusterFacts, StartError> {
-    let urls = other_urls(config);
-    if urls.is_empty() {
+/// Describes why no member has sent its list.
+///
+/// # Errors
+/// There is no member to wait for.
+fn explain_silence(survey: &Survey) -> Result<String, StartError> {
+    if survey.configured().is_empty() {
         return Err(StartError::Config(
             "cannot fetch cluster info from peer urls: --initial-cluster names no other member, and \
              --initial-cluster-state is existing"
@@ -129,38 +168,41 @@ pub(super) async fn find_cluster(config: &Config, tls: &TlsContext) -> Result<Cl
         ));
     }
 
+    let why = |Response { name, facts }: &Response| {
+        facts.as_ref().err().cloned().unwrap_or_else(|| format!("{name}: it has no data"))
+    };
+    let reasons: Vec<String> = survey.configured().iter().map(why).collect();
+    Ok(format!("could not get cluster response from {}; trying again", reasons.join(", or from ")))
+}
+
+/// Asks the other members of `--initial-cluster` until one with data answers.
+pub(super) async fn find_cluster(config: &Config, tls: &Rc<TlsContext>) -> Result<ClusterFacts, StartError> {
     let mut rounds = 0;
     loop {
-        for url in &urls {
-            let response = ask_cluster(tls, url, ASK_LIMIT).await;
-            let response = response
-                .and_then(|facts| if facts.members.is_empty() { Err("it has no data".to_owned()) } else { Ok(facts) });
-            match response {
-                Ok(facts) => return Ok(facts),
-                Err(error) if rounds % ROUNDS_PER_MESSAGE == 0 => {
-                    tracing::warn!("could not get cluster response from {url}: {error}; trying again");
-                }
-                Err(_) => {}
-            }
+        let survey = Survey::take(config, tls, Vec::new(), ASK_LIMIT).await;
+        if let Some(facts) = survey.newest_list() {
+            return Ok(facts.clone());
         }
 
-        // Extends systemd's start timeout in each round, which takes many seconds if many members don't answer.
+        let why = explain_silence(&survey)?;
+        if rounds % ROUNDS_PER_MESSAGE == 0 {
+            tracing::warn!("{why}");
+        }
         supervisor::waiting().await;
         rounds += 1;
         Timer::new(JOIN_PAUSE).await;
     }
 }
 
-/// The answers of the other members, by name.
-pub type Responses = Vec<(String, Result<ClusterFacts, String>)>;
-
 /// Whether this member uses `--initial-cluster-state auto` without a discovery service, and `--initial-cluster` names
 /// no other member.
 #[must_use]
 pub(super) fn is_only_member(config: &Config) -> bool {
-    let Config { initial_cluster_state, initial_cluster, joining, .. } = config;
-    let is_discovered = joining.discovery.is_some() || joining.v3_discovery.is_some();
-    *initial_cluster_state == ClusterState::Auto && initial_cluster.len() == 1 && !is_discovered
+    config.initial_cluster_state == ClusterState::Auto && config.initial_cluster.len() == 1 && !is_discovered(config)
+}
+
+const fn is_discovered(config: &Config) -> bool {
+    config.joining.discovery.is_some() || config.joining.v3_discovery.is_some()
 }
 
 /// Bootstraps a cluster of one member with a random cluster ID. If this member has lost its data, other members of its
@@ -168,81 +210,56 @@ pub(super) fn is_only_member(config: &Config) -> bool {
 ///
 /// # Errors
 /// The system provides no random numbers.
-fn bootstrap_alone(config: &Config) -> io::Result<FirstStart> {
-    let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
-    let identity = Identity { cluster: ClusterId::new(random_u64()?.max(1)), ..founding };
+fn bootstrap_alone(config: &Config, own: Identity) -> io::Result<FirstStart> {
+    let identity = Identity { cluster: ClusterId::new(random_u64()?.max(1)), ..own };
     tracing::info!("bootstrapping cluster {}, because --initial-cluster names no other member", identity.cluster);
-    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten: false, etcd: None })
+    Ok(founding(config, identity, false))
 }
 
-/// Asks the other members until it is certain whether to bootstrap a cluster or to join an existing one.
-async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
-    let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
-    let (begun, mut notified) = (clock::monotonic(), clock::monotonic());
-    let (mut pause, mut logged) = (PAUSE_MIN, String::new());
-
-    loop {
-        let responses = ask_others(config, tls, AUTO_ASK_LIMIT).await;
-        let reason = match conclude(config, founding, &responses).await {
-            Decision::Bootstrap => {
-                tracing::info!("bootstrapping cluster {}: no other member knows of an existing one", founding.cluster);
-                let members = initial_members(config);
-                return FirstStart { identity: founding, members, founds: true, may_have_forgotten: false, etcd: None };
-            }
-            Decision::Join(identity) => {
-                let mut known = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
-                let facts = known.find(|facts| !facts.members.is_empty()).expect("a member has reported its log");
-                tracing::info!("joining the existing cluster {} as member {}", identity.cluster, identity.member);
-                return joining(identity, facts);
-            }
-            Decision::Wait(reason) => reason,
-        };
-
-        let (what, details) = explain(config, reason, &responses);
-        if begun.elapsed() >= PATIENCE && logged != what {
-            tracing::warn!("{what}{details}");
-            logged = what;
+/// Bootstraps a cluster only if all other members have answered, and joins an existing one.
+async fn decide_by_others(
+    config: &Config,
+    own: Identity,
+    survey: &Survey,
+    restoring: &Restoring,
+) -> Result<Attempt, StartError> {
+    let responses = survey.configured();
+    Ok(match (conclude(config, own, responses).await, restoring) {
+        (Decision::Wait(reason), _) => explain(config, reason, responses),
+        (Decision::Join(identity), _) => {
+            tracing::info!("joining the existing cluster {} as member {}", identity.cluster, identity.member);
+            Attempt::Start(joining(identity, survey.list_with(identity)))
         }
-        if notified.elapsed() >= NOTIFY_EVERY {
-            notified = clock::monotonic();
-            supervisor::waiting().await;
+        (Decision::Bootstrap, Restoring::Failed(why)) => return Err(StartError::Config(why.clone())),
+        (Decision::Bootstrap, Restoring::Archive(end)) => restore_newest(config, own, *end, responses),
+        (Decision::Bootstrap, Restoring::Together) => {
+            tracing::info!("bootstrapping cluster {}: no other member knows of an existing one", own.cluster);
+            Attempt::Start(founding(config, own, false))
         }
-
-        Timer::new(pause).await;
-        pause = (2 * pause).min(PAUSE_MAX);
-    }
+    })
 }
 
-/// Asks all other members at the same time. Each URL of a member is tried for up to `limit`, until one answers.
-async fn ask_others(config: &Config, tls: &Rc<TlsContext>, limit: Duration) -> Responses {
-    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
-    let requests: Vec<_> = others
-        .map(|(name, urls)| {
-            let (tls, name, urls) = (Rc::clone(tls), name.clone(), urls.clone());
-            glommio::spawn_local(async move {
-                let mut response = Err("it has no URL".to_owned());
-                for url in &urls {
-                    response = ask_cluster(&tls, url, limit).await.map_err(|error| format!("{url}: {error}"));
-                    if response.is_ok() {
-                        break;
-                    }
-                }
-                (name, response)
-            })
-        })
-        .collect();
-    let mut responses = Vec::with_capacity(requests.len());
-    for task in requests {
-        responses.push(task.await);
+/// Lets only one founder restore its archive. The others join with an empty log, and get its state.
+fn restore_newest(config: &Config, own: Identity, end: LogPosition, responses: &[Response]) -> Attempt {
+    let others = responses.iter().filter_map(|Response { name, facts }| Some((name.as_str(), facts.as_ref().ok()?)));
+    if let Some((name, facts)) = others.clone().find(|(_, facts)| !facts.members.is_empty()) {
+        tracing::info!("joining cluster {}, which {name} has restored from the newest archive", own.cluster);
+        return Attempt::Start(joining(own, facts));
     }
-    responses
+
+    match choose_archive((&config.name, end), others.map(|(name, facts)| (name, facts.start.archive_end))) {
+        name if name == config.name => Attempt::Start(founding(config, own, false)),
+        name => {
+            Attempt::Wait(format!("waiting until {name} has restored its archive, which is the newest"), String::new())
+        }
+    }
 }
 
 /// Evaluates the answers for a member that would bootstrap a cluster with the identity `founding`.
-async fn conclude(config: &Config, founding: Identity, responses: &Responses) -> Decision {
+async fn conclude(config: &Config, founding: Identity, responses: &[Response]) -> Decision {
     let mut reports = Vec::with_capacity(responses.len());
-    for (_, response) in responses {
-        reports.push(match response {
+    for response in responses {
+        reports.push(match &response.facts {
             Err(_) => ClusterReport::Missing,
             Ok(facts) if facts.members.is_empty() => ClusterReport::NoLog(facts.cluster),
             Ok(facts) => ClusterReport::HasLog {
@@ -255,12 +272,12 @@ async fn conclude(config: &Config, founding: Identity, responses: &Responses) ->
     decide(founding, &reports)
 }
 
-/// Describes why this member waits and what to do, and details that may differ in each round.
-fn explain(config: &Config, reason: WaitReason, responses: &Responses) -> (String, String) {
+/// Describes why this member waits and what to do.
+fn explain(config: &Config, reason: WaitReason, responses: &[Response]) -> Attempt {
     match reason {
         WaitReason::NoResponse => {
             let silent =
-                responses.iter().filter_map(|(name, response)| Some((name.as_str(), response.as_ref().err()?)));
+                responses.iter().filter_map(|Response { name, facts }| Some((name.as_str(), facts.as_ref().err()?)));
             let (names, reasons): (Vec<&str>, Vec<&String>) = silent.unzip();
             let what = format!(
                 "waiting for {}: a new cluster is bootstrapped only after all members of --initial-cluster have confirmed \
@@ -268,28 +285,29 @@ fn explain(config: &Config, reason: WaitReason, responses: &Responses) -> (Strin
                  members",
                 names.join(", ")
             );
-            (what, reasons.first().map_or_else(String::new, |reason| format!(" ({reason})")))
+            Attempt::Wait(what, reasons.first().map_or_else(String::new, |reason| format!(" ({reason})")))
         }
-        WaitReason::NotMember(cluster) => {
-            let urls = url::join(&config.initial_cluster[&config.name]);
-            // The v2 API accepts one URL. `--peer-urls` makes `ringctl` use the v3 API, which accepts several.
-            let argument = if urls.contains(',') { format!("--peer-urls={urls}") } else { urls.clone() };
-            let what = format!(
-                "cluster {cluster} has no member with the peer URL {urls}: add this member with `ringctl member add {} \
-                 {argument}`, and it joins automatically",
-                config.name
-            );
-            (what, String::new())
-        }
+        WaitReason::NotMember(cluster) => Attempt::Wait(explain_not_member(config, cluster), String::new()),
         WaitReason::Conflict => {
             let what = "the members of --initial-cluster do not agree on one cluster: --initial-cluster and \
                         --initial-cluster-token must be the same on all members, and after a restore also the snapshot file";
             let clusters =
-                responses.iter().filter_map(|(name, response)| Some((name, response.as_ref().ok()?.cluster)));
+                responses.iter().filter_map(|Response { name, facts }| Some((name, facts.as_ref().ok()?.cluster)));
             let clusters: Vec<String> = clusters.map(|(name, cluster)| format!("{name}: {cluster}")).collect();
-            (what.to_owned(), format!(" ({})", clusters.join(", ")))
+            Attempt::Wait(what.to_owned(), format!(" ({})", clusters.join(", ")))
         }
     }
+}
+
+pub(super) fn explain_not_member(config: &Config, cluster: ClusterId) -> String {
+    let urls = url::join(peer_urls::own(config));
+    // The v2 API accepts one URL. `--peer-urls` makes `ringctl` use the v3 API, which accepts several.
+    let argument = if urls.contains(',') { format!("--peer-urls={urls}") } else { urls.clone() };
+    format!(
+        "cluster {cluster} has no member with the peer URL {urls}: add this member with `ringctl member add {} {argument}`, and it \
+         joins automatically",
+        config.name
+    )
 }
 
 /// Writes the first entries of a new cluster's log.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ringd_storage::ids::ClusterId;
+use ringd_storage::ids::{ClusterId, Generation, RaftIndex};
 use ringd_storage::log::format::Identity;
 use ringd_storage::payload::FormatLevel;
 
@@ -13,9 +13,11 @@ use crate::api::peer_members;
 use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::membership::{self, BOOTSTRAP_TERM, Member};
+use crate::core::cluster::presence::Presence;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
 use crate::wire::peer_handshake::parse_response;
+use crate::wire::peer_headers::{StartHeaders, parse_index, parse_presence};
 
 /// How a member without data starts.
 #[derive(Debug)]
@@ -27,11 +29,15 @@ pub struct FirstStart {
     pub founds: bool,
     /// Whether this member may have had a log with acknowledged entries or votes, which is lost.
     pub may_have_forgotten: bool,
+    pub generation: Generation,
+    /// Whether the new log replaces one with which this member has run.
+    pub is_rejoin: bool,
     /// Set if this member joins a cluster that runs etcd.
     pub etcd: Option<EtcdCluster>,
 }
 
 /// The answer of another member.
+#[derive(Clone)]
 pub struct ClusterFacts {
     /// The cluster to which the answering member belongs, or which it would bootstrap.
     pub cluster: ClusterId,
@@ -41,6 +47,10 @@ pub struct ClusterFacts {
     pub had_election: bool,
     /// Whether the members came without a term, as from etcd and from ringd in a trial.
     pub lacks_term: bool,
+    /// The entry up to which `members` is current.
+    pub index: RaftIndex,
+    pub presence: Presence,
+    pub(crate) start: StartHeaders,
     /// Only set by [`super::etcd::join::ask_cluster`].
     pub etcd: Option<EtcdCluster>,
 }
@@ -63,6 +73,12 @@ pub fn founding_identity(config: &Config) -> Option<Identity> {
     let members = initial_members(config);
     let own = members.iter().find(|member| member.name == config.name)?;
     Some(Identity { cluster: membership::cluster_id(members.iter().map(|member| member.id)), member: own.id })
+}
+
+/// The hash by which members compare their `--initial-cluster-token`.
+#[must_use]
+pub fn token_hash(config: &Config) -> u64 {
+    membership::member_id(&[String::new()], &config.initial_cluster_token).get()
 }
 
 /// Determines the format level of a member that doesn't announce it. Members of level 1 don't send their term with the
@@ -90,14 +106,18 @@ pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<Cluster
     let response = transfer::limited(limit, http_client::get(tls, url, "/members")).await;
     let http_client::HttpResponse { raw_head, body, .. } = response.map_err(|error| error.to_string())?;
     let head = parse_response(&raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
-    match (head.status, head.cluster) {
-        (503, Some(cluster)) => {
-            Ok(ClusterFacts { cluster, members: Vec::new(), had_election: false, lacks_term: false, etcd: None })
-        }
-        (200, Some(cluster)) => {
-            let (had_election, lacks_term) = (head.term != Some(BOOTSTRAP_TERM), head.term.is_none());
-            Ok(ClusterFacts { cluster, members: peer_members::parse(&body)?, had_election, lacks_term, etcd: None })
-        }
-        (status, _) => Err(format!("it answered with status {status}")),
-    }
+    let (has_log, cluster) = match (head.status, head.cluster) {
+        (status @ (200 | 503), Some(cluster)) => (status == 200, cluster),
+        (status, _) => return Err(format!("it answered with status {status}")),
+    };
+    Ok(ClusterFacts {
+        cluster,
+        members: if has_log { peer_members::parse(&body)? } else { Vec::new() },
+        had_election: has_log && head.term != Some(BOOTSTRAP_TERM),
+        lacks_term: has_log && head.term.is_none(),
+        index: parse_index(&raw_head),
+        presence: parse_presence(&raw_head).unwrap_or_default(),
+        start: StartHeaders::parse(&raw_head),
+        etcd: None,
+    })
 }

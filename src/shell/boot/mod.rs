@@ -14,10 +14,13 @@ pub mod load;
 pub mod open;
 pub(crate) mod other_process;
 mod peer_urls;
+pub(crate) mod rejoin;
 mod restart;
 mod restore;
 pub(crate) mod role;
 pub(crate) mod srv;
+mod survey;
+mod unusable;
 
 use std::io;
 

@@ -6,20 +6,22 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::dir::datadir::{DataDir, examine};
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::trial_files::TrialFiles;
-use ringd_storage::ids::ClusterId;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
 use ringd_storage::log::recover::{Recovered, TORN_END, clear_tail_cut, holds_wal};
+use ringd_storage::log::rejoin_notes::{Loss, RejoinNotes, mark_usable};
 use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 use super::StartError;
+use super::bootstrap::{self, Restoring};
 use super::load::{self, LoadProgress, LoadedSnapshot};
-use super::{bootstrap, etcd, identity, restart, restore};
+use super::unusable::{self, Unusable};
+use super::{etcd, identity, rejoin, restart, restore};
 use crate::config::comparison::ComparisonSettings;
 use crate::config::name::flag;
 use crate::config::server::Config;
@@ -37,8 +39,10 @@ use crate::core::v2::StoreOptions;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
 use crate::shell::memory::budget::MemoryBudget;
+use crate::shell::net::callers::Callers;
 use crate::shell::net::tls::files::TlsContext;
 use crate::wire::peer_frame::FRAME_BYTES_MAX;
+use crate::wire::peer_headers::StartHeaders;
 
 /// Request timeout, to which two election timeouts are added, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +76,13 @@ pub struct Opened {
 /// The result of [`load::recover`].
 type Loaded = (Recovered<FsMedium>, State, LoadedSnapshot);
 
+/// The content of a data directory.
+enum Found {
+    Log(Box<Loaded>),
+    /// `None` if the directory is empty.
+    NoLog(Option<Unusable>),
+}
+
 /// The directory with ringd's files, and the limits that follow from its disks and from the memory.
 pub struct Resources {
     pub directory: DataDir,
@@ -91,7 +102,8 @@ impl Resources {
         if etcd::owns_directory(config) {
             return Ok(None);
         }
-        Self::new(config, DataDir::open(&config.data_dir, config.wal_dir.as_deref())?).map(Some)
+        unusable::examine(config)?;
+        Self::new(config, DataDir::open_examined(&config.data_dir, config.wal_dir.as_deref())?).map(Some)
     }
 
     pub(super) fn new(config: &Config, directory: DataDir) -> Result<Self, StartError> {
@@ -127,6 +139,30 @@ impl Resources {
         load::recover(self.directory.wal().clone(), self.directory.snap(), log_options, loading, on_progress).await
     }
 
+    /// Recovers the log, if there is a usable one. `marked` is set if an earlier process has found it unusable.
+    async fn find_data(
+        &self,
+        config: &Config,
+        marked: Option<Loss>,
+        on_progress: impl Fn(LoadProgress),
+    ) -> Result<Found, StartError> {
+        let has_log = holds_wal(self.directory.wal())?;
+        if let Some(loss) = marked.filter(|_| !(config.force_new_cluster && has_log)) {
+            return Ok(Found::NoLog(Some(Unusable::marked(config, &self.directory, loss).await?)));
+        }
+
+        let found = match has_log {
+            true => self.recover(on_progress).await.map(|loaded| Found::Log(Box::new(loaded))),
+            false => examine(&config.data_dir, config.wal_dir.as_deref())
+                .map(|()| Found::NoLog(None))
+                .map_err(StartError::from),
+        };
+        match found {
+            Err(error) => Ok(Found::NoLog(Some(Unusable::after(config, &self.directory, error).await?))),
+            found => found,
+        }
+    }
+
     /// Creates the node. `is_restored` is set at the first start after `snapshot restore`.
     pub(super) fn into_opened(
         self,
@@ -138,8 +174,10 @@ impl Resources {
 
         let placement =
             PlacementPolicy { memory_max: self.memory.size.capacity().values, value_bytes_min: LONG_VALUE_BYTES };
+        let mut node = build_node(config, &recovered, state, is_restored, &self).map_err(StartError::Config)?;
+        node.set_rejoin_notes(RejoinNotes::read(self.directory.wal())?, config.rejoin);
         Ok(Opened {
-            node: build_node(config, &recovered, state, is_restored, &self).map_err(StartError::Config)?,
+            node,
             files: SnapshotFiles::new(self.directory.snap().clone(), placement, values.as_ref()),
             wal: recovered.wal,
             snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
@@ -152,16 +190,14 @@ impl Resources {
     }
 }
 
-/// Opens the data directory. While a new member asks the other members about their cluster, `on_founding` gets the
-/// cluster that this member would bootstrap, and `None` afterwards. A member that looks for copies of its data passes its
-/// cluster, too. `on_progress` is called while a snapshot is read. `resources` is the result of [`Resources::open`].
+/// Opens the data directory. `on_progress` is called while a snapshot is read. `resources` is the result of [`Resources::open`].
 ///
 /// # Errors
 /// Any file that can't be read, and settings that don't allow a start.
-pub async fn open_node(
+pub(crate) async fn open_node(
     config: &Config,
     tls: &Rc<TlsContext>,
-    on_founding: impl Fn(Option<ClusterId>),
+    callers: &Callers,
     on_progress: impl Fn(LoadProgress),
     resources: Option<Resources>,
 ) -> Result<Opened, StartError> {
@@ -169,32 +205,44 @@ pub async fn open_node(
     let (directory, options, too_small) = (&resources.directory, resources.wal_options, resources.too_small(config));
     let wal_dir = directory.wal().clone();
 
-    let restoring = restore::open_file(config, directory).await?;
+    let notes = RejoinNotes::read(&wal_dir)?;
+    let found = resources.find_data(config, notes.unusable, &on_progress).await?;
+
+    let (restoring, mode) = match restore::open_file(config, directory).await {
+        Ok(restoring) => {
+            let archive_end = restoring.as_ref().and_then(restore::Restore::archive_end);
+            (restoring, archive_end.map_or(Restoring::Together, Restoring::Archive))
+        }
+        Err(error) if matches!(found, Found::Log(_)) => return Err(error),
+        Err(error) => (None, Restoring::Failed(error.to_string())),
+    };
     let config = restoring.as_ref().map_or(config, |restoring| &restoring.config);
 
     let founding = identity::founding_identity(config);
-    let (mut initial_members, mut founds) = (Vec::new(), None);
-    if holds_wal(&wal_dir)? {
-        // Only a warning, because a member can still serve its existing data from a disk that is too small.
-        too_small.iter().for_each(|why| tracing::warn!("{why}"));
-    } else {
-        if let Some(why) = too_small {
-            return Err(StartError::Config(why));
+    let (mut initial_members, mut founds) = (Vec::new(), notes.is_rejoining.then_some(false));
+    let (mut recovered, mut state, mut values) = match found {
+        Found::Log(loaded) => {
+            // Only a warning, because a member can still serve its existing data from a disk that is too small.
+            too_small.iter().for_each(|why| tracing::warn!("{why}"));
+            *loaded
         }
-        on_founding(founding.map(|identity| identity.cluster));
-        let first_start = bootstrap::begin(config, tls, &wal_dir).await?;
-        on_founding(None);
-        if first_start.etcd.is_some() {
-            drop(resources);
-            return etcd::start::open_node(config, tls, Some(first_start), on_progress).await;
+        Found::NoLog(files) => {
+            if let Some(why) = too_small.filter(|_| files.is_none()) {
+                return Err(StartError::Config(why));
+            }
+            let loss = files.as_ref().map(|files| files.loss);
+            let first_start = rejoin::decide(config, (tls, callers), files, notes.repaired_at, mode).await?;
+            if first_start.etcd.is_some() {
+                drop(resources);
+                return etcd::start::open_node(config, tls, Some(first_start), on_progress).await;
+            }
+
+            let first = WalOptions { segment_bytes: FIRST_SEGMENT_BYTES.min(options.segment_bytes), ..options };
+            rejoin::create_log(directory, &first_start, loss, first)?;
+            (initial_members, founds) = (first_start.members, Some(first_start.founds));
+            resources.recover(&on_progress).await?
         }
-
-        let first = WalOptions { segment_bytes: FIRST_SEGMENT_BYTES.min(options.segment_bytes), ..options };
-        Wal::create(wal_dir.clone(), first_start.identity, first)?;
-        (initial_members, founds) = (first_start.members, Some(first_start.founds));
-    }
-
-    let (mut recovered, mut state, mut values) = resources.recover(&on_progress).await?;
+    };
 
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
@@ -246,13 +294,15 @@ pub async fn open_node(
 
         // An incomplete log may end at a time when this member was alone.
         if !recovered.must_catch_up {
-            restart::check_copy(config, tls, recovered.identity, &logged, |cluster| on_founding(Some(cluster))).await?;
+            let announce = |cluster| callers.answer.set(Some((cluster, StartHeaders::default())));
+            restart::check_copy(config, tls, recovered.identity, &logged, announce).await?;
         }
         if config.force_new_cluster {
             restart::check_forced_start(config, tls, recovered.identity, &logged).await?;
             bootstrap::force_new_cluster(&mut recovered)?;
             // No member is left that could send lost entries.
             clear_tail_cut(&wal_dir)?;
+            mark_usable(&wal_dir)?;
             recovered.must_catch_up = false;
         }
     }

@@ -105,9 +105,14 @@ pub async fn match_members(
     own.ok_or_else(|| format!("couldn't find local name {name:?} in the initial cluster configuration"))
 }
 
+/// The peer URLs of this member. One that had data needs no `--initial-cluster`.
+pub fn own(config: &Config) -> &[Url] {
+    config.initial_cluster.get(&config.name).unwrap_or(&config.initial_advertise_peer_urls)
+}
+
 /// Finds this member in the member list of a running cluster, which can differ from `--initial-cluster`.
 pub async fn find_own(config: &Config, members: &[Member]) -> Option<MemberId> {
-    let own_urls = &config.initial_cluster[&config.name];
+    let own_urls = own(config);
     let has_own_urls = |member: &&Member| {
         let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         Url::are_same_places(own_urls, &urls)

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use ringd_storage::dir::datadir::{DataDir, DataDirError};
 use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile};
 use ringd_storage::etcd::import::{self, InitialMember};
-use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::recover::Recovered;
@@ -24,6 +23,7 @@ use super::archived_log::ArchivedLog;
 use super::{StartError, archive_choice, identity};
 use crate::config::ClusterState;
 use crate::config::server::Config;
+use crate::core::raft::replica::LogPosition;
 use crate::shell::host::clock;
 
 /// An open file or archive that is to be restored.
@@ -83,7 +83,7 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Re
 
     let initial_cluster_token = source.token(&config.initial_cluster_token);
     let restore = Restore { config: Config { initial_cluster_token, ..config.clone() }, source: Arc::new(source) };
-    if let Some(end) = restore.archive_end() {
+    if let Some((_, end)) = restore.archive_end() {
         tracing::info!("the archive ends at raft index {end}");
     }
     Ok(Some(restore))
@@ -91,10 +91,10 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Re
 
 impl Restore {
     /// The last entry of the archive. `None` for a file.
-    pub fn archive_end(&self) -> Option<RaftIndex> {
+    pub fn archive_end(&self) -> Option<LogPosition> {
         match &*self.source {
             Source::File(..) => None,
-            Source::Archive(log) => Some(log.end.index),
+            Source::Archive(log) => Some((log.end.term, log.end.index)),
         }
     }
 

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::dir::datadir;
 use ringd_storage::etcd::exchange;
 
+use super::unusable;
 use super::{StartError, discovery, discovery_v3, etcd, identity, peer_urls, restore, srv};
 use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::ClusterState;
@@ -72,7 +72,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
     let is_etcds = etcd::owns_directory(config);
     if !is_etcds {
         restore::discard_interrupted(config)?;
-        datadir::examine(&config.data_dir, config.wal_dir.as_deref())?;
+        unusable::examine(config)?;
     }
 
     let (used, unknown) = previous_use(&config.data_dir)?;
@@ -153,6 +153,11 @@ async fn join(config: &Config) -> Result<ProcessRole, StartError> {
             }
             Ok(ProcessRole::Member(Box::new(Config { initial_cluster, ..config.clone() })))
         }
+        // This member has lost its data, and its peers may call it.
+        Err(DiscoveryError::DuplicateId) if config.rejoin => Ok(ProcessRole::Member(Box::new(Config {
+            initial_cluster_state: ClusterState::Existing,
+            ..config.clone()
+        }))),
         // As in etcd, only the v2 discovery service makes a proxy of an additional member.
         Err(DiscoveryError::Full) if config.joining.may_fall_back() => {
             tracing::info!("discovery cluster full, falling back to proxy");
@@ -163,7 +168,7 @@ async fn join(config: &Config) -> Result<ProcessRole, StartError> {
 }
 
 /// Logs etcd's advice for a failed discovery, and returns the error message with which the process ends.
-fn explain(config: &Config, error: &DiscoveryError) -> String {
+pub(super) fn explain(config: &Config, error: &DiscoveryError) -> String {
     // The URL or token of the discovery service.
     let token = &config.initial_cluster_token;
     match error {

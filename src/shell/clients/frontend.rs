@@ -67,6 +67,8 @@ pub struct Frontend {
     pub log_clients: LogClients,
     /// The version of etcd in responses to clients.
     pub etcd_version: String,
+    /// The hash of `--initial-cluster-token`.
+    pub cluster_token: u64,
     pub responder: Responder,
     pub limits: RequestLimits,
     pub services: Services,
@@ -102,6 +104,8 @@ pub struct FrontendOptions {
     pub passwords: Rc<Passwords>,
     pub log_clients: LogClients,
     pub etcd_version: String,
+    /// The hash of `--initial-cluster-token`.
+    pub cluster_token: u64,
     pub limits: RequestLimits,
     pub cors: CorsLayer,
     pub services: Services,
@@ -127,6 +131,7 @@ impl Frontend {
             passwords: options.passwords,
             log_clients: options.log_clients,
             etcd_version: options.etcd_version,
+            cluster_token: options.cluster_token,
             responder: Responder::new(cluster, options.cors, Rc::clone(&member.metrics)),
             limits: options.limits,
             services: options.services,

@@ -428,7 +428,7 @@ impl LocalMember {
                 tracing::error!("the member has been permanently removed from the cluster");
                 tracing::info!(
                     "the cause is `member remove`, or --force-new-cluster on another member, which may lack writes that this \
-                     one has. To join again, move the data directory aside, and add a new member"
+                     one has. To join again, add a new member with the same peer URL, and start this one"
                 );
             }
             Notice::CanStop => self.signals.may_leave.notify(),

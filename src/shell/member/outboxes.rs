@@ -69,6 +69,8 @@ pub struct Peer {
     pub wake: Notify,
     /// The time at which the current stream was established.
     connected: Cell<Option<Instant>>,
+    /// The process at the other end of that stream, if its version says so.
+    pub process: Cell<Option<u64>>,
     /// Number of probes since the last received data. Counts probes instead of time, because this process may have been
     /// paused.
     pub outstanding: Cell<u32>,
@@ -92,6 +94,7 @@ impl Peer {
             etcd: EtcdLink::default(),
             wake: Notify::default(),
             connected: Cell::default(),
+            process: Cell::default(),
             outstanding: Cell::default(),
             silent: Cell::default(),
             gone: Cell::default(),

@@ -1,5 +1,6 @@
 //! Sockets, TLS and HTTP helpers, for connections to clients and members.
 
+pub(crate) mod callers;
 pub mod deadlines;
 pub mod dial;
 pub mod gzip;

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::BytesMut;
 
@@ -15,9 +16,11 @@ use crate::config::server::Config;
 use crate::config::url::{self, ListenAddress};
 use crate::shell::host::messages;
 use crate::shell::host::random::random_bytes;
-use crate::wire::peer_frame::{Frame, append_proof, take_frame};
-use crate::wire::peer_proof::{Nonce, PeerSecret, ProofContext, ProofSide};
+use crate::wire::peer_frame::{FRAME_HEADER_BYTES, Frame, append_proof, take_frame};
+use crate::wire::peer_proof::{Nonce, PROOF_BYTES, PeerSecret, ProofContext, ProofSide};
 
+/// Time limit for the caller's proof.
+const PROOF_LIMIT: Duration = Duration::from_secs(5);
 /// Shorter secrets could be guessed from a recorded proof.
 const BYTES_MIN: usize = 16;
 /// A larger file was probably specified by mistake.
@@ -94,6 +97,37 @@ pub fn draw_nonce() -> io::Result<Nonce> {
     random_bytes().map(Nonce)
 }
 
+/// Receives the first frame of a caller, and returns whether it is a valid proof. `inbox` has the data after the handshake.
+///
+/// # Errors
+/// The error of the connection.
+pub async fn verify_caller(
+    secret: &PeerSecret,
+    context: &ProofContext,
+    stream: &mut Stream,
+    inbox: &mut BytesMut,
+) -> io::Result<bool> {
+    transfer::limited(PROOF_LIMIT, async {
+        loop {
+            match take_frame(inbox) {
+                Ok(Some(Frame::Proof(Some(proof)))) => return Ok(secret.is_proven(ProofSide::Caller, context, &proof)),
+                Ok(None) if inbox.len() <= FRAME_HEADER_BYTES + PROOF_BYTES => receive_more(stream, inbox).await?,
+                _ => return Ok(false),
+            }
+        }
+    })
+    .await
+}
+
+async fn receive_more(stream: &mut Stream, inbox: &mut BytesMut) -> io::Result<()> {
+    let mut more = Vec::new();
+    if transfer::receive(stream, &mut more).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    inbox.extend_from_slice(&more);
+    Ok(())
+}
+
 /// Exchanges proofs with the member to which `stream` was opened. `arrived` contains the data after that member's
 /// response to the handshake, and on success the data after its proof.
 ///
@@ -120,13 +154,8 @@ pub async fn prove(
                 return rejected("its --ringd-peer-secret-file contains a different secret than this member's");
             }
             Some(_) => return rejected("it doesn't know the secret in --ringd-peer-secret-file"),
-            None => {}
+            None => receive_more(stream, &mut inbox).await?,
         }
-        let mut more = Vec::new();
-        if transfer::receive(stream, &mut more).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        inbox.extend_from_slice(&more);
     }
 }
 

@@ -15,10 +15,12 @@ use bytes::BytesMut;
 use ringd_storage::ids::MemberId;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
-use super::{book, etcd, snapshots};
+use super::{admission, book, etcd, snapshots};
+use crate::core::cluster::presence::Presence;
 use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Standing;
 use crate::core::input::Input;
+use crate::core::node::handshakes::Greeting;
 use crate::core::raft::message::PeerMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
@@ -29,14 +31,12 @@ use crate::shell::net::dial::SILENCE_LIMIT;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
-    FRAME_HEADER_BYTES, Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_proof, classify,
-    reserve_for_frame, sender, take_frame,
+    Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_proof, classify, reserve_for_frame, sender,
+    take_frame,
 };
-use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict};
-use crate::wire::peer_proof::{PROOF_BYTES, ProofContext, ProofSide};
+use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict_with};
+use crate::wire::peer_proof::{ProofContext, ProofSide};
 
-/// Time limit for the caller's proof.
-const PROOF_LIMIT: Duration = Duration::from_secs(5);
 /// Time limit for a frame. The largest frames (64 MiB) arrive in time at 1.2 MB/s.
 const FRAME_LIMIT: Duration = Duration::from_secs(60);
 /// Number of received bytes after which other tasks run. Decoding them takes some milliseconds.
@@ -88,16 +88,30 @@ async fn serve(
     streams: &Rc<PeerStreams>,
     wake: &Notify,
     stream: &mut Stream,
-    handshake: Handshake,
+    (handshake, presence): (Handshake, Option<Presence>),
     rest: &[u8],
 ) -> io::Result<()> {
+    if admission::check_former_peer(streams, stream, &handshake).await? {
+        return Ok(());
+    }
+
     let mut out = Vec::new();
     let secret = streams.secret.as_ref();
     // A client certificate was already verified in the TLS handshake.
     let has_certificate = stream.is_secure() && streams.tls.wants_certificates();
     let is_proven = secret.is_some() || has_certificate;
 
-    let verdict = check_handshake(streams, &handshake, is_proven);
+    // Without a proof, any process could claim that this member was removed. A real removal is still noticed, because
+    // the members to which this member connects report it, too.
+    let standing = Standing { removed_you: handshake.standing.removed_you && is_proven, ..handshake.standing.clone() };
+    let greeting = Greeting { member: handshake.from, standing, presence, is_response: false };
+    let admit = || streams.member.node.borrow().admit(greeting.clone(), admission::reached(streams, handshake.from));
+
+    let mut verdict = check_handshake(streams, &handshake, is_proven);
+    if verdict == HandshakeVerdict::Accepted && admit().is_err() {
+        // The caller finds the reason in the response.
+        verdict = HandshakeVerdict::Busy;
+    }
 
     let (own, standing) = {
         let node = streams.member.node.borrow();
@@ -105,7 +119,7 @@ async fn serve(
     };
     let is_accepted = verdict == HandshakeVerdict::Accepted;
     let nonce = secret.filter(|_| is_accepted).map(|_| peer_secret::draw_nonce()).transpose()?;
-    render_verdict(&mut out, &verdict, own, &standing, nonce);
+    render_verdict_with(&mut out, &verdict, own, &standing, nonce, &admission::presence_line(streams, handshake.from));
     if !is_accepted {
         log_verdict(streams, &handshake, &verdict);
         return finish(stream, &out).await;
@@ -115,8 +129,7 @@ async fn serve(
     if let (Some(secret), Some(nonce), Some(theirs)) = (secret, nonce, handshake.nonce) {
         let context = ProofContext { cluster: own.0, caller: (handshake.from, theirs), called: (own.1, nonce) };
         transfer::send(stream, &std::mem::take(&mut out)).await?;
-        let proof = transfer::limited(PROOF_LIMIT, receive_proof(wake, stream, &mut inbox)).await?;
-        if !proof.is_some_and(|proof| secret.is_proven(ProofSide::Caller, &context, &proof)) {
+        if !peer_secret::verify_caller(secret, &context, stream, &mut inbox).await? {
             append_proof(&mut out, None);
             log_verdict(streams, &handshake, &HandshakeVerdict::OtherSecret);
             return finish(stream, &out).await;
@@ -137,10 +150,9 @@ async fn serve(
         peer.wake.notify();
     }
 
-    // Without a proof, any process could claim that this member was removed. A real removal is still noticed, because
-    // the members to which this member connects report it, too.
-    let standing = Standing { removed_you: handshake.standing.removed_you && is_proven, ..handshake.standing };
-    streams.member.input(Input::PeerStanding { member: handshake.from, standing });
+    // The decision may have changed during the exchange of proofs.
+    let Ok(input) = admit() else { return Ok(()) };
+    streams.member.input(input);
 
     transfer::send(stream, &out).await?;
 
@@ -154,25 +166,6 @@ async fn serve(
         }
         StreamPurpose::Snapshot { bytes } => {
             snapshots::receive(streams, wake, stream, handshake.from, is_proven, inbox, bytes).await
-        }
-    }
-}
-
-/// Receives the first frame, which must contain the caller's proof. Returns `None` for other data, including a proof
-/// frame without a proof.
-async fn receive_proof(
-    wake: &Notify,
-    stream: &mut Stream,
-    inbox: &mut BytesMut,
-) -> io::Result<Option<[u8; PROOF_BYTES]>> {
-    loop {
-        match take_frame(inbox) {
-            Ok(Some(Frame::Proof(proof))) => return Ok(proof),
-            Ok(None) if inbox.len() <= FRAME_HEADER_BYTES + PROOF_BYTES => {}
-            _ => return Ok(None),
-        }
-        if !receive_or_woken(wake, stream, inbox).await? {
-            return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
 }
@@ -301,6 +294,9 @@ async fn receive_messages(
                 }
                 Ok(Some(Frame::Capacity(bytes))) => {
                     streams.member.input(Input::PeerCapacity { member: incoming.from, bytes });
+                }
+                Ok(Some(Frame::Generation(member, generation))) => {
+                    glommio::spawn_local(admission::learn(streams, [(member, generation)].into())).detach();
                 }
                 Ok(Some(Frame::MemoryIsFull(_))) => {}
                 Ok(Some(Frame::Ping(number))) => ping = Some(number),

@@ -15,11 +15,11 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
-use super::etcd;
 use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
+use super::{admission, etcd};
 use crate::config::url::Url;
 use crate::core::event::Standing;
-use crate::core::input::Input;
+use crate::core::node::handshakes::Greeting;
 use crate::metrics::{self, nanos};
 use crate::shell::boot::identity;
 use crate::shell::host::clock;
@@ -29,14 +29,15 @@ use crate::shell::net::transfer::{self, poll_receive};
 use crate::shell::net::{dial, http_client, peer_secret};
 use crate::wire::peer_frame::{Frame, PROTOCOL_VERSION, take_frame};
 use crate::wire::peer_handshake::{
-    Handshake, HandshakeVerdict, StreamPurpose, parse_response, render_request, verdict,
+    Handshake, HandshakeVerdict, StreamPurpose, parse_response, render_request_with, verdict,
 };
+use crate::wire::peer_headers::parse_presence;
 use crate::wire::peer_proof::ProofContext;
 
 /// Pause after the first failed attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Longest pause. A member that returns is reached within half the default election timeout.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Longest pause. A founder that has lost its data must get a call while it listens (`boot/rejoin.rs`), also on a busy machine.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of different reasons that are logged for a member until it is reached. Each reason is logged once.
 const LOGGED_REASONS_MAX: usize = 8;
@@ -130,6 +131,7 @@ async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::R
     tracing::info!("peer {} became active", peer.id);
     peer.etcd.clear();
     peer.set_connected(true);
+    admission::send_generations(streams, peer);
     peer.announce_capacity(&streams.member.node.borrow());
     Ok(pump(streams, peer, &mut stream, BytesMut::from(&rest[..])).await)
 }
@@ -166,19 +168,20 @@ pub async fn open(
         let mut stream = dial::reach(&streams.tls, url).await?;
         is_connected.set(true);
         let mut bytes = Vec::new();
-        render_request(&mut bytes, &url.host_port(), &sent);
+        render_request_with(&mut bytes, &url.host_port(), &sent, &admission::presence_line(streams, to));
         transfer::send(&mut stream, &bytes).await?;
         bytes.clear();
         let response = http_client::receive_head(&mut stream, &mut bytes, parse_response).await?;
+        let presence = parse_presence(&bytes);
         bytes.drain(..response.head_bytes);
         if let (Some(secret), Some(nonce), 101) = (secret, nonce, response.status) {
             let theirs = response.nonce.ok_or_else(|| io::Error::other("it doesn't use --ringd-peer-secret-file"))?;
             let context = ProofContext { cluster: sent.cluster, caller: (sent.from, nonce), called: (to, theirs) };
             peer_secret::prove(secret, &context, &mut stream, &mut bytes).await?;
         }
-        Ok((stream, response, bytes))
+        Ok((stream, response, presence, bytes))
     };
-    let (stream, response, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
+    let (stream, response, presence, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
         if error.kind() == io::ErrorKind::TimedOut && is_connected.get() {
             return io::Error::new(
                 error.kind(),
@@ -196,9 +199,17 @@ pub async fn open(
         // Older versions don't announce their format level. Nothing is sent to them before it is known what they can read.
         level = Some(identity::ask_format_level(&streams.tls, url, HANDSHAKE_LIMIT).await.map_err(io::Error::other)?);
     }
-    if let Some(standing) = response.standing.clone().filter(|_| response.cluster == Some(sent.cluster)) {
+    if let Some(peer) = streams.member.peers.get(to).filter(|_| purpose == StreamPurpose::Messages) {
+        peer.process.set(presence.as_ref().map(|presence| presence.process));
+    }
+
+    // The successor of a removed member may have its URL.
+    let is_meant = |standing: &Standing| response.member == Some(to) || standing.removed_you;
+    if let Some(standing) =
+        response.standing.clone().filter(|it| response.cluster == Some(sent.cluster) && is_meant(it))
+    {
         let standing = Standing { format_level: level, ..standing };
-        streams.member.input(Input::PeerStanding { member: to, standing });
+        admission::take_response(streams, Greeting { member: to, standing, presence, is_response: true }).await?;
     }
 
     match verdict {

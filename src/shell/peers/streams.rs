@@ -51,6 +51,8 @@ pub struct PeerStreams {
     pub secret: Option<PeerSecret>,
     /// The peer URLs that this member announces until it is in the member list.
     pub own_urls: Vec<String>,
+    /// False if a start with the same settings would change the cluster.
+    pub may_restart: bool,
     pub incoming: RefCell<Vec<Rc<IncomingStream>>>,
     /// Whether a snapshot is being received.
     pub receiving: Cell<bool>,
@@ -76,6 +78,7 @@ impl PeerStreams {
         tls: Rc<TlsContext>,
         secret: Option<PeerSecret>,
         own_urls: Vec<String>,
+        may_restart: bool,
     ) -> Rc<Self> {
         Rc::new(Self {
             member: Rc::clone(&front.member),
@@ -83,6 +86,7 @@ impl PeerStreams {
             tls,
             secret,
             own_urls,
+            may_restart,
             incoming: RefCell::default(),
             receiving: Cell::default(),
             rejects_snapshots: Cell::default(),

@@ -90,19 +90,15 @@ pub fn advise<M: Medium>(error: WalkError, wal_dir: &M, snap_dir: &M) -> WalkErr
 
 fn for_directory(paths: &DataPaths, found: &Salvage) -> String {
     let own = found.contents.identity.member;
-    let others: Vec<&KnownMember> = found.members.iter().filter(|member| member.id != own).collect();
     match found.members.get(own) {
-        Some(known) if !others.is_empty() => {
-            let moved = paths.move_commands();
-            format!(
-                "the other members have the data: move this member's files away ({moved}), and {}",
-                replace(known, &others)
-            )
-        }
+        Some(_) if found.members.iter().any(|member| member.id != own) => format!(
+            "the other members have the data, and a start gets it from them, unless --ringd-rejoin is false. After a second \
+             damage within a day, first move this member's files away ({})",
+            paths.move_commands()
+        ),
         Some(_) => format!("{}; {}", keep(paths), save(paths, found)),
         None => format!(
-            "{}; {}. Or, if it is one of several members, move its data away and replace it: `ringctl member remove \
-             {own}`, `ringctl member add`, and a start with the settings that this prints",
+            "{}; {}. Or, if it is one of several members, start it while the others run, and it gets the data from them",
             keep(paths),
             save(paths, found)
         ),

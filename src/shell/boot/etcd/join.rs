@@ -1,5 +1,6 @@
 //! A member without data in an etcd cluster. It gets an empty directory in etcd's format, and everything else from the leader.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringd_storage::etcd::dir::EtcdDir;
@@ -69,7 +70,12 @@ pub(super) fn check(config: &Config, first_start: &FirstStart) -> Result<(), Sta
 }
 
 /// Asks for the members again if this member was stopped before its log had the entry that adds it.
-pub(super) async fn resume(config: &Config, tls: &TlsContext, etcd: &EtcdDir, survey: &Survey) -> Option<ClusterFacts> {
+pub(super) async fn resume(
+    config: &Config,
+    tls: &Rc<TlsContext>,
+    etcd: &EtcdDir,
+    survey: &Survey,
+) -> Option<ClusterFacts> {
     let members = &survey.logged.members;
     if members.get(survey.own).is_some() || members.is_removed(survey.own) {
         return None;

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use futures_lite::future::or;
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
 use glommio::sync::Semaphore;
-use ringd_storage::ids::ClusterId;
 
 use super::engine::Engine;
 use crate::api::router::{Method, Route, Routed, route};
 use crate::api::{admin, health};
 use crate::shell::host::clock;
+use crate::shell::net::callers::Callers;
 use crate::shell::net::headers::DateHeader;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
@@ -40,8 +40,7 @@ pub struct PreStart {
     engine: OnceCell<Rc<Engine>>,
     /// Closed when there is an engine. It never has permits.
     opening: Semaphore,
-    /// The cluster that this member would bootstrap.
-    founding: Cell<Option<ClusterId>>,
+    pub(crate) callers: Callers,
     /// Number of bytes of the snapshot that were read, and its size.
     progress: Cell<Option<(u64, u64)>>,
     etcd_version: String,
@@ -55,10 +54,10 @@ pub struct PreStart {
 impl PreStart {
     /// `etcd_version` is the version in responses to clients. The process may use `memory_bytes`.
     #[must_use]
-    pub fn new(etcd_version: String, memory_bytes: u64) -> Self {
+    pub(crate) fn new(etcd_version: String, memory_bytes: u64, callers: Callers) -> Self {
         let connections_max = (memory_bytes / MEMORY_PER_CONNECTION) as usize;
-        let (engine, founding, progress, replaces_etcd) = Default::default();
-        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version, replaces_etcd, connections_max }
+        let (engine, progress, replaces_etcd) = Default::default();
+        Self { engine, opening: Semaphore::new(0), callers, progress, etcd_version, replaces_etcd, connections_max }
     }
 
     /// The engine, if the node has started.
@@ -73,12 +72,6 @@ impl PreStart {
     pub fn open(&self, engine: Rc<Engine>) {
         assert!(self.engine.set(engine).is_ok(), "a process has one node");
         self.opening.close();
-    }
-
-    /// Sets the cluster that this member would bootstrap. Other members that request `/members` then get status 503
-    /// with this cluster's ID, which shows that this member has no log.
-    pub fn set_founding(&self, cluster: Option<ClusterId>) {
-        self.founding.set(cluster);
     }
 
     /// Sets the number of bytes of the snapshot that were read, and its size.
@@ -111,6 +104,9 @@ impl PreStart {
             if let Some(response) = self.respond(&received, audience) {
                 transfer::send(stream, &response).await?;
                 poll_fn(|context| Pin::new(&mut *stream).poll_close(context)).await?;
+                return Ok(None);
+            }
+            if audience == Audience::Members && !self.callers.record(stream, &received).await? {
                 return Ok(None);
             }
 
@@ -189,7 +185,7 @@ impl PreStart {
             health::render(&[("serializable_read", finding)], health::ProbeQuery(query).is_verbose())
         };
         let is_from_member = audience == Audience::Members && request.head.path == b"/members";
-        let (status, body) = match (route, self.founding.get()) {
+        let (status, body) = match (route, self.callers.answer.get()) {
             (Route::Livez(_), _) => {
                 let (status, mut body) = probe(Ok(()));
                 if health::ProbeQuery(query).is_verbose() {
@@ -205,9 +201,9 @@ impl PreStart {
                 append_response(&mut out, &head(200, JSON), |out| admin::render_version(out, version, ""));
                 return Some(out);
             }
-            (Route::NotFound, Some(cluster)) if is_from_member => {
-                let cluster = cluster.to_string();
-                let head = ResponseHead { cluster_id: Some(&cluster), ..head(503, JSON) };
+            (Route::NotFound, Some((cluster, headers))) if is_from_member => {
+                let (cluster, lines) = (cluster.to_string(), headers.render());
+                let head = ResponseHead { cluster_id: Some(&cluster), lines: &lines, ..head(503, JSON) };
                 append_response(&mut out, &head, |out| admin::render_version(out, &self.etcd_version, ""));
                 return Some(out);
             }
@@ -220,12 +216,14 @@ impl PreStart {
 
 #[cfg(test)]
 mod tests {
+    use ringd_storage::ids::ClusterId;
+
     use super::*;
     use crate::wire::http2::field::HeaderField;
 
     #[test]
     fn only_requests_that_need_no_node_are_answered() {
-        let pre_start = PreStart::new("3.7.1".to_owned(), 1 << 30);
+        let pre_start = PreStart::new("3.7.1".to_owned(), 1 << 30, Callers::default());
         let ask = |path: &str, audience| {
             let response = pre_start.respond(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(), audience)?;
             Some(String::from_utf8(response).expect("text"))
@@ -272,7 +270,7 @@ mod tests {
             let response = ask(path, Audience::Monitors).expect("an answer");
             assert!(response.contains("300 of 1200 MB"), "{response}");
         }
-        pre_start.set_founding(Some(ClusterId::new(0xabc)));
+        pre_start.callers.answer.set(Some((ClusterId::new(0xabc), Default::default())));
         let response = ask("/members", Audience::Members).expect("an answer");
         assert!(response.starts_with("HTTP/1.1 503") && response.contains("X-Etcd-Cluster-Id: abc\r\n"), "{response}");
         assert_eq!(ask("/members", Audience::Clients), None);

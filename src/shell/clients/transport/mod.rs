@@ -3,6 +3,7 @@
 //! A transport processes the input of a connection without waiting. `engine.rs` reads, sends, and calls the transport
 //! again.
 
+use crate::core::cluster::presence::Presence;
 use crate::wire::peer_handshake::Handshake;
 
 pub(crate) mod http1;
@@ -13,7 +14,7 @@ pub(crate) mod text;
 
 /// How another member has begun a connection for raft.
 pub enum Opening {
-    Ringd(Box<Handshake>),
+    Ringd(Box<(Handshake, Option<Presence>)>),
     /// With a request of etcd, which is still in the input.
     Etcd,
 }

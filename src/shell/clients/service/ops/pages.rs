@@ -10,6 +10,7 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::wire::http_response::{HTML, JSON, ResponseHead, TEXT, append_response, append_response_bytes};
+use crate::wire::peer_headers::{StartHeaders, render_presence};
 
 /// Serves a request that needs only the applied state.
 pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut Vec<u8>) {
@@ -30,20 +31,27 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
     let node = front.member.node.borrow();
     let json = ResponseHead { content_type: JSON, ..responder.head(200, context, &date) };
     let of_cluster = ResponseHead { cluster_id: Some(responder.cluster_id()), ..json };
+    let peer_lines = || {
+        let presence = node.presence(node.config().id, None);
+        let start =
+            StartHeaders { token: Some(front.cluster_token), has_peers: presence.is_rejoining, archive_end: None };
+        start.render() + &render_presence(&presence)
+    };
     match route {
         Route::Members if method == Method::Get => {
             append_response(out, &of_cluster, |out| members::render_list(out, node.members()));
         }
         // The same response as that of a member without a log (`pre_start.rs`).
         Route::PeerMembers if node.standing(node.config().id).last_index == RaftIndex::ZERO => {
-            append_response(out, &ResponseHead { status: 503, ..of_cluster }, |out| {
+            append_response(out, &ResponseHead { status: 503, lines: &peer_lines(), ..of_cluster }, |out| {
                 admin::render_version(out, &front.etcd_version, "")
             });
         }
         Route::PeerMembers => {
             // etcd sends no term, and a new member recognizes a trial by that.
-            let head = ResponseHead { raft: (!node.is_in_trial()).then(|| raft_position(&node)), ..of_cluster };
-            append_response(out, &head, |out| peer_members::render(out, node.members()));
+            let raft = (!node.is_in_trial()).then(|| raft_position(&node));
+            let head = ResponseHead { raft, lines: &peer_lines(), ..of_cluster };
+            append_response(out, &head, |out| peer_members::render(out, node.known_members()));
         }
         Route::MembersLeader if method == Method::Get => match node.members().get(node.leader()) {
             Some(leader) => append_response(out, &of_cluster, |out| members::render_one(out, leader)),

@@ -1,0 +1,144 @@
+//! Performs the node's decisions about handshakes: stores generations, explains objections, and gives up an unusable log.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringd_storage::ids::MemberId;
+use ringd_storage::log::rejoin_notes::{Generations, Loss, mark_unusable, store_generations};
+
+use super::streams::PeerStreams;
+use crate::config::url::Url;
+use crate::core::cluster::presence::Objection;
+use crate::core::input::Input;
+use crate::core::node::handshakes::Greeting;
+use crate::shell::boot::identity;
+use crate::shell::host::ending::{die, restart};
+use crate::shell::member::driver::LocalMember;
+use crate::shell::member::outboxes::Peer;
+use crate::shell::net::callers::is_authentic;
+use crate::shell::net::stream::Stream;
+use crate::wire::peer_handshake::Handshake;
+use crate::wire::peer_headers::render_presence;
+
+/// Time limit for the member list of a former peer.
+const ASK_LIMIT: Duration = Duration::from_secs(2);
+
+/// The process to which this member has a stream, at the peer URL of `member`.
+pub(super) fn reached(streams: &PeerStreams, member: MemberId) -> Option<u64> {
+    streams.member.peers.get(member).filter(|peer| peer.is_connected() && !peer.runs_etcd())?.process.get()
+}
+
+/// The header line about this process for a handshake with `member`.
+pub(super) fn presence_line(streams: &PeerStreams, member: MemberId) -> String {
+    render_presence(&streams.member.node.borrow().presence(member, reached(streams, member)))
+}
+
+/// Queues all known generations for a member, if it is connected and its version knows them.
+pub(super) fn send_generations(streams: &PeerStreams, peer: &Peer) {
+    if reached(streams, peer.id).is_some() {
+        for (member, generation) in streams.member.node.borrow().presence(peer.id, None).generations {
+            peer.outbox.borrow_mut().push_generation(member, generation);
+        }
+        peer.wake.notify();
+    }
+}
+
+/// Passes the generations that another member knows to the node and to all peers. The future stores them.
+pub(super) fn learn(streams: &PeerStreams, theirs: Generations) -> impl Future<Output = ()> + use<> {
+    let member = Rc::clone(&streams.member);
+    let new = member.node.borrow().new_generations(theirs);
+    if !new.is_empty() {
+        new.keys().for_each(|rejoined| streams.close_incoming(*rejoined));
+        member.input(Input::Generations(new));
+        member.peers.all().iter().for_each(|peer| send_generations(streams, peer));
+    }
+    store(member)
+}
+
+async fn store(member: Rc<LocalMember>) {
+    let (wal_dir, unstored) = (member.disk.segments(), member.node.borrow().unstored_generations());
+    if !unstored.is_empty() {
+        match glommio::executor()
+            .spawn_blocking(move || store_generations(&wal_dir, &unstored).map(|()| unstored))
+            .await
+        {
+            Ok(stored) => member.input(Input::GenerationsStored(stored)),
+            Err(error) => tracing::warn!("cannot note beside the log that another member has rejoined: {error}"),
+        }
+    }
+}
+
+/// Passes the response to a handshake to the node.
+///
+/// # Errors
+/// The reason why the stream must be closed.
+pub(super) async fn take_response(streams: &PeerStreams, greeting: Greeting) -> io::Result<()> {
+    let member = &streams.member;
+    if let Some(theirs) = &greeting.presence {
+        learn(streams, theirs.generations.clone()).await;
+    }
+
+    let (peer, reached) = (greeting.member, reached(streams, greeting.member));
+    let admitted = member.node.borrow().admit(greeting, reached);
+    let why = match admitted {
+        Ok(input) => {
+            member.input(input);
+            return Ok(());
+        }
+        Err(Objection::Unusable(loss)) => {
+            give_up_log(streams, loss, &format!("peer {peer} knows this member with another log"))
+        }
+        Err(Objection::PeerIsOutdated) => "it has started with an old data directory",
+        Err(Objection::IsCopy) => {
+            "it is connected to another process at this member's peer URL. If this host is a copy of a running member, stop it"
+        }
+        Err(Objection::PeerIsCopy) => "two processes answer at its peer URL",
+        Err(Objection::NotStored) => "a rejoin isn't noted on both members yet",
+    };
+    Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
+}
+
+/// Stops this member if a caller belongs to the cluster that this member had before it lost its data. Returns whether the caller has
+/// claimed that, and its connection must be closed.
+///
+/// # Errors
+/// The error of the connection.
+pub(super) async fn check_former_peer(
+    streams: &PeerStreams,
+    stream: &mut Stream,
+    call: &Handshake,
+) -> io::Result<bool> {
+    let is_claimed = || {
+        let node = streams.member.node.borrow();
+        call.cluster == node.config().cluster && node.is_former_peer(call.from, &call.standing)
+    };
+    if !is_claimed() {
+        return Ok(false);
+    }
+
+    if is_authentic(streams.secret.as_ref(), stream, call).await? {
+        for url in call.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+            let Ok(facts) = identity::ask(&streams.tls, &url, ASK_LIMIT).await else { continue };
+            let is_listed = |id| facts.members.iter().any(|member| member.id == id);
+            if facts.cluster == call.cluster && is_listed(call.from) && is_listed(call.to) && is_claimed() {
+                let why = format!("member {} at {url} has this cluster's ID, but other members", call.from);
+                give_up_log(streams, Loss::SecondCluster, &why);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Marks the log as unusable and restarts, so that the rule for the start decides. This blocks, because nothing may be served anymore.
+pub fn give_up_log(streams: &PeerStreams, loss: Loss, why: &str) -> ! {
+    let wal_dir = streams.member.disk.segments();
+    if let Err(error) = mark_unusable(&wal_dir, loss) {
+        die(&format!("{why}, and this member cannot note that in {}: {error}", wal_dir.path().display()));
+    }
+
+    if !streams.may_restart {
+        die(&format!("{why}: start this member without --force-new-cluster"));
+    }
+    restart(&format!("{why}; the process restarts"))
+}

@@ -1,0 +1,112 @@
+//! The headers with which members find out who has lost data. 0.4.0 and earlier versions don't know those of ringd.
+
+use ringd_storage::ids::{Generation, MemberId, RaftIndex, Term};
+
+use super::peer_handshake::{URLS, URLS_MAX, hex, list};
+use crate::core::cluster::presence::{GENERATIONS_MAX, Presence};
+use crate::core::raft::replica::LogPosition;
+
+/// The process, the reached process or `-`, 1 during a rejoin or else 0, and `MEMBER=GENERATION` for each generation.
+const PRESENCE: &str = "X-Ringd-Presence";
+const TOKEN: &str = "X-Ringd-Token";
+const HAS_PEERS: &str = "X-Ringd-Has-Peers";
+const ARCHIVE_END: &str = "X-Ringd-Archive-End";
+const INDEX: &str = "X-Raft-Index";
+
+/// The value of a header in a head, which may be incomplete.
+fn find<'a>(head: &'a [u8], name: &str) -> Option<&'a str> {
+    let lines =
+        head.split_inclusive(|byte| *byte == b'\n').filter_map(|line| str::from_utf8(line).ok()?.strip_suffix('\n'));
+    let mut headers = lines.take_while(|line| !line.trim().is_empty()).filter_map(|line| line.split_once(':'));
+    headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
+/// The header line for a handshake or its response.
+pub fn render_presence(presence: &Presence) -> String {
+    let Presence { process, reached, is_rejoining, generations } = presence;
+    let reached = reached.map_or_else(|| "-".to_owned(), |process| format!("{process:x}"));
+    let generations: Vec<_> =
+        generations.iter().map(|(member, generation)| format!(" {member}={generation}")).collect();
+    format!("{PRESENCE}: {process:x} {reached} {}{}\r\n", u8::from(*is_rejoining), generations.concat())
+}
+
+/// Returns `None` if the header is missing or invalid.
+pub fn parse_presence(head: &[u8]) -> Option<Presence> {
+    let generation = |word: &str| {
+        let (member, generation) = word.split_once('=')?;
+        Some((MemberId::new(hex(member)?), Generation::parse(generation)?))
+    };
+    let mut words = find(head, PRESENCE)?.split(' ');
+    Some(Presence {
+        process: hex(words.next()?)?,
+        reached: hex(words.next()?),
+        is_rejoining: words.next()? == "1",
+        generations: words.take(GENERATIONS_MAX).map(generation).collect::<Option<_>>()?,
+    })
+}
+
+/// The peer URLs of the sender of a request, which may run etcd.
+pub fn parse_peer_urls(head: &[u8]) -> impl Iterator<Item = &str> {
+    list(find(head, URLS).unwrap_or_default()).take(URLS_MAX)
+}
+
+/// The index up to which a list of members is current, or zero.
+pub fn parse_index(head: &[u8]) -> RaftIndex {
+    RaftIndex::new(find(head, INDEX).and_then(|text| text.parse().ok()).unwrap_or(0))
+}
+
+/// What a response to `/members` says about the start of its process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StartHeaders {
+    /// A hash of `--initial-cluster-token`.
+    pub token: Option<u64>,
+    /// Whether the process has no log, but knows that its cluster exists.
+    pub has_peers: bool,
+    /// The last entry of the archive from which the process would restore the cluster.
+    pub archive_end: Option<LogPosition>,
+}
+
+impl StartHeaders {
+    pub fn render(&self) -> String {
+        let lines = [
+            self.token.map(|token| format!("{TOKEN}: {token:x}\r\n")),
+            self.has_peers.then(|| format!("{HAS_PEERS}: 1\r\n")),
+            self.archive_end.map(|(term, index)| format!("{ARCHIVE_END}: {term} {index}\r\n")),
+        ];
+        lines.into_iter().flatten().collect()
+    }
+
+    pub fn parse(head: &[u8]) -> Self {
+        let position = |text: &str| {
+            let (term, index) = text.split_once(' ')?;
+            Some((Term::new(term.parse().ok()?), RaftIndex::new(index.parse().ok()?)))
+        };
+        Self {
+            token: find(head, TOKEN).and_then(hex),
+            has_peers: find(head, HAS_PEERS).is_some(),
+            archive_end: find(head, ARCHIVE_END).and_then(position),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_read_back_and_invalid_ones_count_as_missing() {
+        for line in ["X-Ringd-Presence: a1 - 0\r\n", "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\n"] {
+            assert_eq!(render_presence(&parse_presence(line.as_bytes()).unwrap()), line);
+            assert_eq!(parse_presence(format!("HTTP/1.1 200 OK\r\n\r\n{line}").as_bytes()), None, "in the body");
+        }
+        for value in ["", "x - 0", "1 -", "1 - 0 c", "1 - 0 c=1", "1 - 0 c=1--1"] {
+            assert_eq!(parse_presence(format!("X-Ringd-Presence: {value}\r\n").as_bytes()), None, "{value}");
+        }
+
+        let all =
+            StartHeaders { token: Some(0xabc), has_peers: true, archive_end: Some((Term::new(3), RaftIndex::new(17))) };
+        for headers in [all, StartHeaders::default()] {
+            assert_eq!(StartHeaders::parse(headers.render().as_bytes()), headers);
+        }
+    }
+}

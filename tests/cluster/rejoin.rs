@@ -1,0 +1,358 @@
+//! Members that have lost their data, and start with their usual flags.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
+
+use super::common::SOME;
+use super::load::Load;
+use crate::tls::common::{mutual_flags, use_https_for_peers};
+
+const EXISTING: &str = "--initial-cluster-state=existing";
+const VOTES_AGAIN: &str = "has caught up, and votes again";
+/// In the first frame of a segment.
+const FIRST_FRAME: u64 = 4160;
+
+/// Starts a member whose flags name all nodes.
+fn start(cluster: &mut Cluster, member: usize) {
+    cluster.spawn(member, &cluster.initial(&cluster.all()), &[]);
+}
+
+/// Starts a member as kubeadm does: its flags name only itself and the earlier members.
+fn start_in_order(cluster: &mut Cluster, member: usize) {
+    let initial = cluster.initial(&cluster.all()[..=member]);
+    cluster.spawn(member, &initial, if member == 0 { &[] } else { &[EXISTING] });
+}
+
+/// Starts the first member alone, and adds the others.
+fn grow(mut cluster: Cluster) -> Cluster {
+    for member in cluster.all() {
+        if member > 0 {
+            cluster.add(0, member);
+        }
+        start_in_order(&mut cluster, member);
+        cluster.wait_until_served(member);
+        wait_until("a voter", || cluster.metric(member, "etcd_server_is_learner") == 0.0);
+    }
+    with_key(cluster)
+}
+
+fn three(flags: &[&str]) -> Cluster {
+    with_key(Cluster::new(3, flags).with_elections().started())
+}
+
+/// Writes the key `old`, and waits until no member abstains from votes.
+fn with_key(cluster: Cluster) -> Cluster {
+    put(&cluster, 0, "old");
+    cluster.wait_until_equal();
+    wait_until("all votes", || cluster.all().iter().all(|member| !path(&cluster, *member, "wal/tail-cut").exists()));
+    cluster
+}
+
+fn put(cluster: &Cluster, member: usize, key: &str) {
+    wait_until("a write", || {
+        let response = cluster.try_request(member, "PUT", &format!("/v2/keys/{key}"), "value=1");
+        response.is_some_and(|response| matches!(response.status, 200 | 201))
+    });
+}
+
+fn has(cluster: &Cluster, member: usize, key: &str) -> bool {
+    cluster.wait_until_served(member);
+    cluster.request(member, "GET", &format!("/v2/keys/{key}"), "").status == 200
+}
+
+fn path(cluster: &Cluster, member: usize, name: &str) -> PathBuf {
+    cluster.nodes[member].data_dir.join("member").join(name)
+}
+
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let all = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
+    all.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+fn damage_log(cluster: &mut Cluster, member: usize) {
+    cluster.kill(member);
+    files(&path(cluster, member, "wal"), "wal").iter().for_each(|segment| flip_bit(segment, FIRST_FRAME));
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+fn secret_flag(cluster: &Cluster, name: &str) -> String {
+    let file = cluster.scratch.path().join(name);
+    fs::write(&file, name.repeat(16)).expect("a file");
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("a file");
+    format!("--ringd-peer-secret-file={}", file.display())
+}
+
+/// Waits until a member says why it doesn't start, and checks that it serves nothing.
+fn assert_waits(cluster: &Cluster, member: usize, reason: &str) {
+    cluster.wait_for_log(member, reason);
+    assert_eq!(cluster.request(member, "GET", "/readyz", "").status, 503);
+    assert!(!cluster.log(member).contains("ready to serve"), "{}", cluster.log(member));
+}
+
+#[test]
+fn each_member_of_kubeadm_repairs_itself_under_writes() {
+    let certificates = CertificateFiles::new();
+    let mut cluster = Cluster::new(3, &["--snapshot-count=200", "--snapshot-catchup-entries=20"]).with_elections();
+    cluster.flags.extend(mutual_flags(&certificates, "peer-", "good"));
+    cluster.nodes.iter_mut().for_each(|node| use_https_for_peers(node));
+    let mut cluster = grow(cluster);
+    let load = Load::start(cluster.addresses());
+    load.wait_for_writes(500);
+
+    let damage_snapshots = |cluster: &mut Cluster, member| {
+        cluster.kill(member);
+        files(&path(cluster, member, "snap"), "snap").iter().for_each(|snapshot| flip_bit(snapshot, 20));
+    };
+    // The new disk in between permits a second repair.
+    let faults: [fn(&mut Cluster, usize); 3] = [damage_log, Cluster::destroy, damage_snapshots];
+    for (round, (fault, finding)) in faults.into_iter().zip(["is damaged", "contains no log", ".snap"]).enumerate() {
+        for member in 0..3 {
+            fault(&mut cluster, member);
+            start_in_order(&mut cluster, member);
+            let line = cluster.wait_for_log(member, "rejoining the existing cluster");
+            assert!(line.contains(finding), "{line}");
+
+            cluster.wait_for_log(member, VOTES_AGAIN);
+            assert_eq!(cluster.metric(member, "ringd_rejoins_total"), (round + 1) as f64);
+            load.wait_for_writes(SOME);
+        }
+    }
+    load.finish_and_check(&cluster);
+}
+
+#[test]
+fn two_wiped_members_wait_for_the_operator() {
+    for is_grown in [true, false] {
+        let mut cluster = if is_grown { grow(Cluster::new(3, &[]).with_elections()) } else { three(&[]) };
+        (0..2).for_each(|member| cluster.destroy(member));
+        let start = if is_grown { start_in_order } else { start };
+        (0..2).for_each(|member| start(&mut cluster, member));
+        (0..2).for_each(|member| assert_waits(&cluster, member, "quorum.md"));
+
+        // The steps of quorum.md.
+        cluster.kill(2);
+        cluster.spawn(2, &cluster.initial(&[2]), &["--force-new-cluster"]);
+        assert!(has(&cluster, 2, "old"));
+        cluster.add(2, 0);
+        assert!(has(&cluster, 0, "old"));
+    }
+}
+
+#[test]
+fn a_founder_stops_when_its_former_peers_call_later() {
+    let mut cluster = Cluster::new(2, &[]).with_elections();
+    cluster.flags.push(secret_flag(&cluster, "right"));
+    let mut cluster = grow(cluster);
+    cluster.kill(1);
+    cluster.destroy(0);
+
+    // A caller without the secret keeps nobody from founding a cluster, and stops nobody.
+    let wrong = secret_flag(&cluster, "wrong");
+    cluster.spawn(1, &cluster.initial(&[1]), &[&wrong]);
+    cluster.wait_for_log(1, "cannot reach peer");
+    start_in_order(&mut cluster, 0);
+    assert!(!has(&cluster, 0, "old"));
+    cluster.wait_for_log(1, "waiting for the cluster");
+    put(&cluster, 0, "new");
+
+    cluster.kill(1);
+    cluster.restart(1);
+    let (code, log) = cluster.wait_for_exit(0);
+    let remedies = ["move the directory aside", "--force-new-cluster", "--initial-cluster-token"];
+    assert!(code == Some(1) && remedies.iter().all(|remedy| log.contains(remedy)), "{log}");
+
+    cluster.kill(1);
+    start_in_order(&mut cluster, 0);
+    assert_eq!(cluster.wait_for_exit(0).0, Some(1), "a supervisor's restart serves nothing");
+    cluster.spawn(0, &cluster.initial(&[0]), &["--force-new-cluster"]);
+    assert!(has(&cluster, 0, "new"));
+
+    cluster.destroy(0);
+    cluster.restart(1);
+    cluster.wait_for_log(1, "cannot reach peer");
+    start_in_order(&mut cluster, 0);
+    assert!(has(&cluster, 0, "old"));
+
+    cluster.destroy(0);
+    cluster.spawn(0, &cluster.initial(&[0]), &["--initial-cluster-token=another"]);
+    assert!(!has(&cluster, 0, "old"));
+}
+
+#[test]
+fn an_old_directory_does_not_vote() {
+    let mut cluster = three(&[]);
+    let (data_dir, volume) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("volume"));
+    cluster.stop(0);
+    fs::rename(&data_dir, &volume).expect("a rename");
+    start(&mut cluster, 0);
+    cluster.wait_for_log(0, VOTES_AGAIN);
+
+    cluster.stop(2);
+    put(&cluster, 0, "new");
+    cluster.kill(1);
+    cluster.destroy(0);
+    fs::rename(&volume, &data_dir).expect("a rename");
+    for member in [0, 2] {
+        start(&mut cluster, member);
+    }
+    assert_waits(&cluster, 0, "is outdated");
+    assert_waits(&cluster, 2, "waiting for the cluster");
+
+    start(&mut cluster, 1);
+    assert!(cluster.all().into_iter().all(|member| has(&cluster, member, "new")));
+}
+
+#[test]
+fn a_member_that_has_missed_a_rejoin_hears_of_it_from_the_others() {
+    let mut cluster = with_key(Cluster::new(5, &[]).with_elections().started());
+    cluster.stop(4);
+    cluster.destroy(0);
+    start(&mut cluster, 0);
+    cluster.wait_for_log(0, VOTES_AGAIN);
+
+    cluster.stop(0);
+    start(&mut cluster, 4);
+    wait_until("the note", || {
+        let mut names = fs::read_dir(path(&cluster, 4, "wal")).expect("a log").flatten().map(|entry| entry.file_name());
+        names.any(|name| name.to_string_lossy().starts_with("generation-"))
+    });
+}
+
+#[test]
+fn a_copy_of_a_host_does_not_displace_the_member() {
+    let mut cluster = three(&[]);
+    let (initial, twin) = (cluster.initial(&[0, 1, 2]), cluster.prepare_node());
+    let (name, peer_url) = (cluster.nodes[0].name.clone(), cluster.nodes[0].peer_url.clone());
+    let node = &mut cluster.nodes[twin];
+    node.listen_peer = Some(std::mem::replace(&mut node.peer_url, peer_url));
+    node.name = name;
+
+    cluster.stop(0);
+    copy(&cluster.nodes[0].data_dir, &cluster.nodes[twin].data_dir);
+    cluster.restart(0);
+    wait_until("all streams", || {
+        let id = cluster.member_id(1, "m0").expect("a member");
+        [1, 2].iter().all(|peer| cluster.log(*peer).matches(&format!("peer {id} became active")).count() > 1)
+    });
+
+    for reason in ["connected to another process at this member's peer URL", "no other member connects to this process"]
+    {
+        cluster.spawn(twin, &initial, &[]);
+        assert_waits(&cluster, twin, reason);
+        put(&cluster, 0, "new");
+        cluster.destroy(twin);
+    }
+    assert!(!cluster.log(0).contains("became inactive"), "{}", cluster.log(0));
+}
+
+#[test]
+fn damaged_files_stay_and_are_replaced_only_once_a_day() {
+    let mut cluster = three(&[]);
+    cluster.stop(2);
+    damage_log(&mut cluster, 0);
+    let segment = tail_segment(&cluster.nodes[0].data_dir);
+    let bytes = fs::read(&segment).expect("a segment");
+    start(&mut cluster, 0);
+    assert_waits(&cluster, 0, "quorum.md");
+    assert!(fs::read(&segment).expect("the segment is in its place") == bytes);
+
+    start(&mut cluster, 2);
+    let replaced = path(&cluster, 0, "replaced-1");
+    cluster.wait_for_log(0, &format!("moved the old files to {}", replaced.display()));
+    cluster.wait_for_log(0, VOTES_AGAIN);
+    assert!(fs::read(replaced.join("wal").join(segment.file_name().expect("a name"))).expect("the segment") == bytes);
+
+    put(&cluster, 0, "new");
+    damage_log(&mut cluster, 0);
+    start(&mut cluster, 0);
+    let (code, log) = cluster.wait_for_exit(0);
+    assert!(code == Some(1) && log.contains("within the last day: check its disk"), "{log}");
+}
+
+#[test]
+fn a_log_on_its_own_disk_is_replaced() {
+    let (mut cluster, disk) = (Cluster::new(3, &[]).with_elections(), scratch_on_disk());
+    let wal_dir = disk.path().join("wal");
+    cluster.nodes[0].flags.push(format!("--wal-dir={}", wal_dir.display()));
+    let mut cluster = with_key(cluster.started());
+
+    let lose = || fs::remove_dir_all(&wal_dir).expect("a log");
+    let damage = || files(&wal_dir, "wal").iter().for_each(|segment| flip_bit(segment, FIRST_FRAME));
+    for fault in [&lose as &dyn Fn(), &damage] {
+        put(&cluster, 0, "new");
+        cluster.kill(0);
+        fault();
+        start(&mut cluster, 0);
+        cluster.wait_for_log(0, VOTES_AGAIN);
+        assert!(has(&cluster, 0, "old"));
+    }
+}
+
+#[test]
+fn a_member_that_was_removed_and_added_again_joins_as_the_new_one() {
+    let mut cluster = three(&[]);
+    let old_id = cluster.member_id(0, "m2");
+    cluster.stop(2);
+    cluster.remove(0, 2);
+    start(&mut cluster, 2);
+    assert_eq!(cluster.wait_for_exit(2).0, Some(0));
+    assert!(!path(&cluster, 2, "replaced-1").exists());
+
+    cluster.add(0, 2);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, "as the new member");
+    assert!(has(&cluster, 2, "old"));
+    assert_ne!(cluster.member_id(2, "m2"), old_id);
+    cluster.wait_for_log(2, VOTES_AGAIN);
+    assert_eq!(cluster.metric(2, "ringd_rejoins_total"), 1.0);
+}
+
+#[test]
+fn founders_restore_the_newest_of_their_archives_and_later_ignore_the_flag() {
+    let mut cluster = Cluster::new(3, &[]).with_elections();
+    let archives = [0, 1, 2].map(|member| cluster.scratch.path().join(format!("archive{member}")));
+    let add_flag = |cluster: &mut Cluster, flag: &str| {
+        for (node, archive) in cluster.nodes.iter_mut().zip(&archives) {
+            node.flags.push(format!("{flag}={}", archive.display()));
+        }
+    };
+    add_flag(&mut cluster, "--ringd-archive-dir");
+    let mut cluster = with_key(cluster.started());
+
+    for member in [2, 1, 0] {
+        if member == 1 {
+            put(&cluster, 0, "late");
+        }
+        cluster.stop(member);
+        fs::remove_dir_all(&cluster.nodes[member].data_dir).expect("a data directory");
+    }
+    add_flag(&mut cluster, "--ringd-restore-from");
+    cluster.bootstrap(&[0, 1, 2]);
+    assert!(cluster.all().into_iter().all(|member| has(&cluster, member, "late")));
+    assert!(cluster.log(2).contains("has restored from the newest archive"), "{}", cluster.log(2));
+
+    // With the flag, without it, and with a source that is gone.
+    let mut cluster = with_key(cluster);
+    put(&cluster, 0, "new");
+    cluster.nodes[1].flags.pop();
+    for (member, archive) in archives.iter().enumerate() {
+        cluster.stop(member);
+        fs::remove_dir_all(&cluster.nodes[member].data_dir).expect("a data directory");
+        if member == 2 {
+            fs::remove_dir_all(archive).expect("an archive");
+        }
+        start(&mut cluster, member);
+        cluster.wait_for_log(member, VOTES_AGAIN);
+        assert!(has(&cluster, member, "new"));
+    }
+    cluster.wait_for_log(1, "moved the archive of an earlier log");
+}
