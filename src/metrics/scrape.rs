@@ -121,6 +121,9 @@ pub struct Scrape {
     pub history_limit_bytes: u64,
     /// Whether the state of this member differs from that of the majority.
     pub state_differs: bool,
+    pub rejoins: u64,
+    /// Since 1970.
+    pub last_rejoin_seconds: u64,
     /// Size of all keys and values, as the quota counts them.
     pub store_bytes: u64,
     /// `u64::MAX` means no quota.

@@ -393,7 +393,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_disk_bytes",
-        "Size of the files of this member, by kind: log, snapshots, history, kept_changes, index, archive_queue, copies or deleting.",
+        "Size of the files of this member, by kind: log, snapshots, history, kept_changes, index, replaced, archive_queue, copies or deleting.",
         LabeledGauges(|_, s| {
             let value = |(kind, bytes): &(&str, u64)| (vec![("kind", (*kind).to_owned())], float(*bytes));
             s.disk_bytes.iter().map(value).collect()
@@ -419,6 +419,11 @@ const TABLE: &[MetricRow] = &[
         "ringd_history_limit_bytes",
         "Size above which the key history becomes shorter than --ringd-history-retention.",
         Gauge(|_, s| float(s.history_limit_bytes)),
+    ),
+    (
+        "ringd_last_rejoin_timestamp_seconds",
+        "When this member has last rejoined, or 0.",
+        Gauge(|_, s| float(s.last_rejoin_seconds)),
     ),
     (
         "ringd_log_bytes",
@@ -486,6 +491,11 @@ const TABLE: &[MetricRow] = &[
         "ringd_recovery_seconds",
         "Duration of the recovery of the data directory.",
         Gauge(|m, _| get(&m.recovery) / NANOS_PER_SECOND),
+    ),
+    (
+        "ringd_rejoins_total",
+        "Times that this member has rejoined after a loss of its data. A restart doesn't reset the count.",
+        Counter(|_, s| float(s.rejoins)),
     ),
     (
         "ringd_replacement_etcd_members",

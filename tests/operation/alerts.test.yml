@@ -177,6 +177,20 @@ tests:
         eval_time: 80m
         exp_samples: []
 
+  - name: a member has rejoined before its first scrape
+    interval: 1m
+    input_series:
+      - {series: 'ringd_last_rejoin_timestamp_seconds{job="kv", instance="a"}', values: '_ _ 100x88'}
+      - {series: 'ringd_last_rejoin_timestamp_seconds{job="kv", instance="b"}', values: '0x90'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="RingdMemberRejoined", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: []
+
   - name: no state has a majority
     interval: 1m
     input_series:

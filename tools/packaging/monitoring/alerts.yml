@@ -118,6 +118,13 @@ groups:
 
   - name: ringd-data
     rules:
+      - alert: RingdMemberRejoined
+        expr: time() - (ringd_last_rejoin_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.instance }} has lost its data, and has rejoined.
+          description: Its log names the cause. Check its disk, and that its volume is mounted. See operating.md in the manual.
+
       - alert: RingdStateDiffered
         expr: ringd_state_differs == 1 or increase(ringd_state_differences_total[1h]) > 0
         labels: {severity: critical}

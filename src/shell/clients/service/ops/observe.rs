@@ -23,6 +23,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
     #[expect(clippy::cast_precision_loss, reason = "Prometheus uses floating-point numbers")]
     let start_seconds = front.member.clock.begun.1.get() as f64 / 1e9;
 
+    let generation = node.generation(node.config().id);
     Scrape {
         member: node.config().id.to_string(),
         cluster_version: version.rsplit_once('.').map_or(version, |(level, _)| level).to_owned(),
@@ -63,6 +64,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
         history_bytes: front.member.disk.history_bytes(),
         history_limit_bytes: front.member.disk.history_bytes_max(),
         state_differs: node.state_differs(),
+        rejoins: generation.rejoins,
+        last_rejoin_seconds: generation.at.get() / 1_000_000_000,
         store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
         over_quota: front.member.memory.is_over_quota() || node.memory_quota().is_full(),
