@@ -303,6 +303,7 @@ def main(scratch, archive, chart=CHART):
         cluster.wait_until_ready([1])
         lost = check(cluster.stored(1, quorum=False))
         assert not lost, f"the new volume lacks {len(lost)} writes: {lost[:5]}"
+        assert "rejoining the existing cluster" in cluster.pods[1].log_text()
         print("a pod with a new volume received all data from the others")
 
         cluster.kill(cluster.members)

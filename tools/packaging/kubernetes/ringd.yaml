@@ -87,7 +87,7 @@ spec:
             - --advertise-client-urls=http://$(POD).ringd-peers.$(NAMESPACE).svc:2379
             - --initial-advertise-peer-urls=http://$(POD).ringd-peers.$(NAMESPACE).svc:2380
             - --initial-cluster=ringd-0=http://ringd-0.ringd-peers.$(NAMESPACE).svc:2380,ringd-1=http://ringd-1.ringd-peers.$(NAMESPACE).svc:2380,ringd-2=http://ringd-2.ringd-peers.$(NAMESPACE).svc:2380
-            # The first start creates a cluster. A member that has lost its volume joins the existing one.
+            # The first start creates a cluster. A pod that is added later joins the existing one.
             - --initial-cluster-state=auto
             - --initial-cluster-token=$(NAMESPACE)-ringd
           env:

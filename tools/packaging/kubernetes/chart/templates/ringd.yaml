@@ -92,7 +92,7 @@ spec:
             - --advertise-client-urls=http://$(POD).{{ $peers }}.$(NAMESPACE).svc:2379
             - --initial-advertise-peer-urls=http://$(POD).{{ $peers }}.$(NAMESPACE).svc:2380
             - --initial-cluster={{ range $i := until (int .Values.replicas) }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}=http://{{ $name }}-{{ $i }}.{{ $peers }}.$(NAMESPACE).svc:2380{{ end }}
-            # The first start creates a cluster. A member that has lost its volume joins the existing one.
+            # The first start creates a cluster. A pod that is added later joins the existing one.
             - --initial-cluster-state=auto
             - --initial-cluster-token=$(NAMESPACE)-{{ $name }}
             {{- if $secret }}
