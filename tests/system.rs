@@ -24,6 +24,7 @@ pub mod cluster {
     mod dns;
     mod faults;
     mod forged;
+    mod impostor;
     mod locks;
     mod long_values;
     mod membership;

@@ -85,7 +85,7 @@ pub enum HandshakeVerdict {
     Unknown,
     /// Only one of the members has a secret, or their secrets differ.
     OtherSecret,
-    /// The receiver is receiving another snapshot, is stopping, or objects to the process or the log of the sender.
+    /// The receiver is receiving another snapshot, or is stopping.
     Busy,
 }
 

@@ -46,6 +46,12 @@ fn three(flags: &[&str]) -> Cluster {
     with_key(Cluster::new(3, flags).with_elections().started())
 }
 
+pub(super) fn three_with_secret() -> Cluster {
+    let mut cluster = Cluster::new(3, &[]).with_elections();
+    cluster.flags.push(secret_flag(&cluster, "right"));
+    with_key(cluster.started())
+}
+
 /// Writes the key `old`, and waits until no member abstains from votes.
 fn with_key(cluster: Cluster) -> Cluster {
     put(&cluster, 0, "old");
@@ -54,19 +60,19 @@ fn with_key(cluster: Cluster) -> Cluster {
     cluster
 }
 
-fn put(cluster: &Cluster, member: usize, key: &str) {
+pub(super) fn put(cluster: &Cluster, member: usize, key: &str) {
     wait_until("a write", || {
         let response = cluster.try_request(member, "PUT", &format!("/v2/keys/{key}"), "value=1");
         response.is_some_and(|response| matches!(response.status, 200 | 201))
     });
 }
 
-fn has(cluster: &Cluster, member: usize, key: &str) -> bool {
+pub(super) fn has(cluster: &Cluster, member: usize, key: &str) -> bool {
     cluster.wait_until_served(member);
     cluster.request(member, "GET", &format!("/v2/keys/{key}"), "").status == 200
 }
 
-fn path(cluster: &Cluster, member: usize, name: &str) -> PathBuf {
+pub(super) fn path(cluster: &Cluster, member: usize, name: &str) -> PathBuf {
     cluster.nodes[member].data_dir.join("member").join(name)
 }
 
@@ -189,26 +195,27 @@ fn a_founder_stops_when_its_former_peers_call_later() {
 
 #[test]
 fn an_old_directory_does_not_vote() {
-    let mut cluster = three(&[]);
-    let (data_dir, volume) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("volume"));
-    cluster.stop(0);
-    fs::rename(&data_dir, &volume).expect("a rename");
-    start(&mut cluster, 0);
-    cluster.wait_for_log(0, VOTES_AGAIN);
+    for mut cluster in [three(&[]), three_with_secret()] {
+        let (data_dir, volume) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("volume"));
+        cluster.stop(0);
+        fs::rename(&data_dir, &volume).expect("a rename");
+        start(&mut cluster, 0);
+        cluster.wait_for_log(0, VOTES_AGAIN);
 
-    cluster.stop(2);
-    put(&cluster, 0, "new");
-    cluster.kill(1);
-    cluster.destroy(0);
-    fs::rename(&volume, &data_dir).expect("a rename");
-    for member in [0, 2] {
-        start(&mut cluster, member);
+        cluster.stop(2);
+        put(&cluster, 0, "new");
+        cluster.kill(1);
+        cluster.destroy(0);
+        fs::rename(&volume, &data_dir).expect("a rename");
+        for member in [0, 2] {
+            start(&mut cluster, member);
+        }
+        assert_waits(&cluster, 0, "is outdated");
+        assert_waits(&cluster, 2, "waiting for the cluster");
+
+        start(&mut cluster, 1);
+        assert!(cluster.all().into_iter().all(|member| has(&cluster, member, "new")));
     }
-    assert_waits(&cluster, 0, "is outdated");
-    assert_waits(&cluster, 2, "waiting for the cluster");
-
-    start(&mut cluster, 1);
-    assert!(cluster.all().into_iter().all(|member| has(&cluster, member, "new")));
 }
 
 #[test]
@@ -229,29 +236,31 @@ fn a_member_that_has_missed_a_rejoin_hears_of_it_from_the_others() {
 
 #[test]
 fn a_copy_of_a_host_does_not_displace_the_member() {
-    let mut cluster = three(&[]);
-    let (initial, twin) = (cluster.initial(&[0, 1, 2]), cluster.prepare_node());
-    let (name, peer_url) = (cluster.nodes[0].name.clone(), cluster.nodes[0].peer_url.clone());
-    let node = &mut cluster.nodes[twin];
-    node.listen_peer = Some(std::mem::replace(&mut node.peer_url, peer_url));
-    node.name = name;
+    for mut cluster in [three(&[]), three_with_secret()] {
+        let (initial, twin) = (cluster.initial(&[0, 1, 2]), cluster.prepare_node());
+        let (name, peer_url) = (cluster.nodes[0].name.clone(), cluster.nodes[0].peer_url.clone());
+        let node = &mut cluster.nodes[twin];
+        node.listen_peer = Some(std::mem::replace(&mut node.peer_url, peer_url));
+        node.name = name;
 
-    cluster.stop(0);
-    copy(&cluster.nodes[0].data_dir, &cluster.nodes[twin].data_dir);
-    cluster.restart(0);
-    wait_until("all streams", || {
-        let id = cluster.member_id(1, "m0").expect("a member");
-        [1, 2].iter().all(|peer| cluster.log(*peer).matches(&format!("peer {id} became active")).count() > 1)
-    });
+        cluster.stop(0);
+        copy(&cluster.nodes[0].data_dir, &cluster.nodes[twin].data_dir);
+        cluster.restart(0);
+        wait_until("all streams", || {
+            let id = cluster.member_id(1, "m0").expect("a member");
+            [1, 2].iter().all(|peer| cluster.log(*peer).matches(&format!("peer {id} became active")).count() > 1)
+        });
 
-    for reason in ["connected to another process at this member's peer URL", "no other member connects to this process"]
-    {
-        cluster.spawn(twin, &initial, &[]);
-        assert_waits(&cluster, twin, reason);
-        put(&cluster, 0, "new");
-        cluster.destroy(twin);
+        for reason in
+            ["connected to another process at this member's peer URL", "no other member connects to this process"]
+        {
+            cluster.spawn(twin, &initial, &[]);
+            assert_waits(&cluster, twin, reason);
+            put(&cluster, 0, "new");
+            cluster.destroy(twin);
+        }
+        assert!(!cluster.log(0).contains("became inactive"), "{}", cluster.log(0));
     }
-    assert!(!cluster.log(0).contains("became inactive"), "{}", cluster.log(0));
 }
 
 #[test]
@@ -314,6 +323,7 @@ fn a_member_that_was_removed_and_added_again_joins_as_the_new_one() {
     assert_ne!(cluster.member_id(2, "m2"), old_id);
     cluster.wait_for_log(2, VOTES_AGAIN);
     assert_eq!(cluster.metric(2, "ringd_rejoins_total"), 1.0);
+    assert!(cluster.log(2).contains("member/replaced-1;"), "{}", cluster.log(2));
 }
 
 #[test]

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use ringd_storage::ids::MemberId;
+use ringd_storage::log::rejoin_notes::Loss;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
 use super::{admission, book, etcd, snapshots};
-use crate::core::cluster::presence::Presence;
+use crate::core::cluster::presence::{Objection, Presence};
 use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Standing;
 use crate::core::input::Input;
@@ -108,8 +109,8 @@ async fn serve(
     let admit = || streams.member.node.borrow().admit(greeting.clone(), admission::reached(streams, handshake.from));
 
     let mut verdict = check_handshake(streams, &handshake, is_proven);
-    if verdict == HandshakeVerdict::Accepted && admit().is_err() {
-        // The caller finds the reason in the response.
+    if verdict == HandshakeVerdict::Accepted && matches!(admit(), Err(Objection::Unusable(Loss::Missing))) {
+        // This member is about to restart, which the caller can't conclude from the response.
         verdict = HandshakeVerdict::Busy;
     }
 
@@ -141,6 +142,9 @@ async fn serve(
         }
     }
 
+    // The caller finds the same objection in the response, but only believes a response with a proof.
+    let Ok(input) = admit() else { return finish(stream, &out).await };
+
     log_verdict(streams, &handshake, &HandshakeVerdict::Accepted);
     // Set without an `await` after the last check, so that a second snapshot is rejected from here on.
     let _receiving = (handshake.purpose != StreamPurpose::Messages).then(|| Receiving::begin(streams));
@@ -150,8 +154,6 @@ async fn serve(
         peer.wake.notify();
     }
 
-    // The decision may have changed during the exchange of proofs.
-    let Ok(input) = admit() else { return Ok(()) };
     streams.member.input(input);
 
     transfer::send(stream, &out).await?;

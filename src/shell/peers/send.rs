@@ -199,16 +199,18 @@ pub async fn open(
         // Older versions don't announce their format level. Nothing is sent to them before it is known what they can read.
         level = Some(identity::ask_format_level(&streams.tls, url, HANDSHAKE_LIMIT).await.map_err(io::Error::other)?);
     }
+
+    // Rejections have no proofs, so any process at the URL may have sent them.
+    let is_authentic = response.member == Some(to) && (secret.is_none() || response.status == 101);
+    let presence = presence.filter(|_| is_authentic);
     if let Some(peer) = streams.member.peers.get(to).filter(|_| purpose == StreamPurpose::Messages) {
         peer.process.set(presence.as_ref().map(|presence| presence.process));
     }
 
-    // The successor of a removed member may have its URL.
-    let is_meant = |standing: &Standing| response.member == Some(to) || standing.removed_you;
-    if let Some(standing) =
-        response.standing.clone().filter(|it| response.cluster == Some(sent.cluster) && is_meant(it))
-    {
-        let standing = Standing { format_level: level, ..standing };
+    // A removed member only gets rejections. The report ends the process, but changes no file.
+    let standing = response.standing.filter(|standing| is_authentic || standing.removed_you);
+    if let Some(standing) = standing.filter(|_| response.cluster == Some(sent.cluster)) {
+        let standing = Standing { format_level: level, knows_you: standing.knows_you && is_authentic, ..standing };
         admission::take_response(streams, Greeting { member: to, standing, presence, is_response: true }).await?;
     }
 
