@@ -89,3 +89,22 @@ fn an_impostor_makes_no_log_outdated() {
     });
     assert_logs_are_in_use(&cluster);
 }
+
+#[test]
+fn a_false_report_of_a_removal_changes_no_file() {
+    let (impostor, mut cluster) = Impostor::beside_cluster();
+    (0..2).for_each(|member| cluster.kill(member));
+
+    cluster.restart(0);
+    wait_until("the decision", || {
+        impostor.answer(&HandshakeVerdict::Removed);
+        cluster.log(0).contains("belongs to a member that was removed")
+    });
+    assert!(!cluster.log(0).contains("as the new member"), "{}", cluster.log(0));
+
+    // The member ends, so that its supervisor starts it with its log again.
+    drop(impostor);
+    assert_eq!(cluster.wait_for_exit(0).0, Some(1));
+    (0..2).for_each(|member| cluster.restart(member));
+    assert_logs_are_in_use(&cluster);
+}

@@ -3,6 +3,7 @@
 //!
 //! A member that has run before needs *witnesses*: a majority of the other voters must have their logs, and must be calling this
 //! process. One of them then has each write that the lost log had acknowledged. A copy of a running member never gets their calls.
+//! Only calls prove the shared secret, so answers alone never make a member give up its files.
 //!
 //! [`super::presence`] keeps the lost log from returning, and [`crate::raft::vote_guard`] restricts the votes.
 
@@ -105,6 +106,8 @@ pub enum Refusal {
     /// No other member has the data.
     Alone,
     RepeatedDamage,
+    /// No new member has the peer URL of the removed one.
+    NoSuccessor,
     /// The files have acknowledged writes that no other member has.
     SecondCluster,
 }
@@ -137,6 +140,17 @@ impl Applicant {
             return Verdict::FirstStart;
         }
 
+        if let Some(owner) = self.owner.filter(|_| self.loss == Some(Loss::Removed))
+            && newest.and_then(|(.., you)| you).is_none_or(|you| you.id == owner.member)
+        {
+            let has_no_successor = has_listened && calls.iter().all(|call| call.to == owner);
+            return if has_no_successor {
+                Verdict::Refuse(Refusal::NoSuccessor)
+            } else {
+                Verdict::Wait(Obstacle::Listening)
+            };
+        }
+
         let remembers = |call: &Call| call.standing.knows_you && self.could_be(call.to.cluster, Some(call.to.member));
         self.has_peers |= calls.iter().any(remembers)
             || answers.iter().any(|answer| answer.kind == AnswerKind::NoLog { has_peers: true });
@@ -163,9 +177,8 @@ impl Applicant {
 
         self.has_peers = true;
         match (self.owner == Some(identity), has_started) {
-            // The list is older than the removal.
-            (true, _) if self.loss == Some(Loss::Removed) => Verdict::Wait(Obstacle::NotMember(cluster)),
             (true, false) => Verdict::Wait(Obstacle::NeverStarted(cluster)),
+            _ if calls.is_empty() => Verdict::Wait(Obstacle::NotCalled),
             (false, false) => Verdict::Join(identity),
             (_, true) => count_witnesses(identity, &calls, now),
         }
@@ -196,10 +209,8 @@ impl Applicant {
 }
 
 fn count_witnesses(identity: Identity, calls: &[&Call], now: UnixNanos) -> Verdict {
-    let Some(furthest) = calls.iter().max_by_key(|call| (call.standing.last_term, call.standing.last_index)) else {
-        return Verdict::Wait(Obstacle::NotCalled);
-    };
-
+    let furthest =
+        calls.iter().max_by_key(|call| (call.standing.last_term, call.standing.last_index)).expect("a member calls");
     let others = furthest.standing.voters.iter().filter(|voter| **voter != identity.member);
     let testifies =
         |voter: &&MemberId| calls.iter().any(|call| call.from == **voter && is_witness(&call.standing, &call.presence));

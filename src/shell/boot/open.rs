@@ -206,6 +206,10 @@ pub(crate) async fn open_node(
     let wal_dir = directory.wal().clone();
 
     let notes = RejoinNotes::read(&wal_dir)?;
+    if notes.unusable == Some(Loss::Removed) {
+        // A false report must not outlast this start. The members repeat a true one.
+        mark_usable(&wal_dir)?;
+    }
     let found = resources.find_data(config, notes.unusable, &on_progress).await?;
 
     let (restoring, mode) = match restore::open_file(config, directory).await {

@@ -200,7 +200,8 @@ pub(super) fn create_log(
 
     // A directory without a log may still have snapshots.
     if loss.is_some() || is_rejoin {
-        rejoin_notes::mark_unusable(wal_dir, loss.unwrap_or(Loss::Missing))?;
+        let lasting = loss.filter(|loss| *loss != Loss::Removed);
+        rejoin_notes::mark_unusable(wal_dir, lasting.unwrap_or(Loss::Missing))?;
         for target in replaced::move_aside(wal_dir, directory.snap())? {
             tracing::warn!(
                 "moved the old files to {}; after this member has caught up, they are deleted when their space is needed",
@@ -230,5 +231,5 @@ pub(super) fn create_log(
 pub async fn has_successor(config: &Config, tls: &Rc<TlsContext>, own: Identity, peers: Vec<Vec<Url>>) -> bool {
     let answers = Survey::take(config, tls, peers, LATE_ASK_LIMIT).await.answers(config, Some(own), 0).await;
     let mut applicant = Applicant { loss: Some(Loss::Removed), owner: Some(own), ..Applicant::default() };
-    matches!(applicant.decide(&answers, &[], true, clock::now()), Verdict::Join(_) | Verdict::Wait(Obstacle::NotCalled))
+    applicant.decide(&answers, &[], true, clock::now()) != Verdict::Refuse(Refusal::NoSuccessor)
 }

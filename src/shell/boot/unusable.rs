@@ -63,6 +63,9 @@ impl Unusable {
                  with this data instead, stop the other members, and start once with --force-new-cluster. A new cluster beside \
                  them needs another --initial-cluster-token"
             }
+            Loss::Removed => {
+                "No other member confirms that a new one has its peer URL: check `ringctl member list`, and start this member again"
+            }
             _ => {
                 "Start this member with its current directory, or with --ringd-rejoin to get the data from the other members"
             }

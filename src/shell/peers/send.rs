@@ -207,7 +207,7 @@ pub async fn open(
         peer.process.set(presence.as_ref().map(|presence| presence.process));
     }
 
-    // A removed member only gets rejections. The report ends the process, but changes no file.
+    // A removed member only gets rejections. The report ends the process, but its log stays usable.
     let standing = response.standing.filter(|standing| is_authentic || standing.removed_you);
     if let Some(standing) = standing.filter(|_| response.cluster == Some(sent.cluster)) {
         let standing = Standing { format_level: level, knows_you: standing.knows_you && is_authentic, ..standing };

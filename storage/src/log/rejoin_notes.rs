@@ -25,7 +25,7 @@ pub enum Loss {
     Damaged,
     /// The member has had a log of a later generation.
     Outdated,
-    /// The log belongs to a member that was removed.
+    /// The log belongs to a member that was removed. The report may be false, so this note only holds for one start.
     Removed,
     /// The member has founded its cluster again, although the other members of the first one exist.
     SecondCluster,

@@ -101,9 +101,17 @@ fn files_that_may_be_the_only_copy_stay() {
 
 #[test]
 fn a_removed_member_only_joins_as_another_one() {
-    let verdict = |answer| decide(with_files(Loss::Removed), &[answer], &calls(2, 3));
-    assert_eq!(verdict(list(identity(7, 4), false)), Verdict::Join(identity(7, 4)));
-    assert_eq!(verdict(list(OWN, true)), Verdict::Wait(Obstacle::NotMember(OWN.cluster)));
+    let successor = identity(7, 4);
+    let verdict = |answer, to| {
+        let call = Call { to, standing: Standing::default(), ..calls(1, 3).remove(0) };
+        decide(with_files(Loss::Removed), &[answer], &[call])
+    };
+    assert_eq!(verdict(list(successor, false), successor), Verdict::Join(successor));
+    assert_eq!(verdict(list(successor, false), OWN), Verdict::Wait(Obstacle::NotCalled));
+    assert_eq!(verdict(list(OWN, true), successor), Verdict::Wait(Obstacle::Listening));
+
+    let with_witnesses = decide(with_files(Loss::Removed), &[list(OWN, true)], &calls(2, 3));
+    assert_eq!(with_witnesses, Verdict::Refuse(Refusal::NoSuccessor));
 }
 
 #[test]
