@@ -327,6 +327,25 @@ fn a_member_that_was_removed_and_added_again_joins_as_the_new_one() {
 }
 
 #[test]
+fn a_member_keeps_the_writes_that_a_forced_start_has_left_out() {
+    let mut cluster = three(&[]);
+    cluster.stop(0);
+    put(&cluster, 1, "left-out");
+    (1..3).for_each(|member| cluster.kill(member));
+    cluster.spawn(0, &cluster.initial(&[0]), &["--force-new-cluster"]);
+    assert!(!has(&cluster, 0, "left-out"));
+
+    cluster.add(0, 1);
+    start(&mut cluster, 1);
+    let line = cluster.wait_for_log(1, "moved the old files");
+    assert!(line.contains("they stay until you move them"), "{line}");
+    assert!(has(&cluster, 1, "old"));
+
+    let has_write = |segment| String::from_utf8_lossy(&fs::read(segment).expect("a segment")).contains("left-out");
+    assert!(files(&path(&cluster, 1, "removed-1/wal"), "wal").into_iter().any(has_write));
+}
+
+#[test]
 fn founders_restore_the_newest_of_their_archives_and_later_ignore_the_flag() {
     let mut cluster = Cluster::new(3, &[]).with_elections();
     let archives = [0, 1, 2].map(|member| cluster.scratch.path().join(format!("archive{member}")));

@@ -24,6 +24,7 @@ fn each_file_counts_once_for_its_kind() {
         (format!("member/wal/held/{}", SEGMENTS[0]), FileKind::Waiting),
         ("member/replaced-1/snap/file".to_owned(), FileKind::Replaced),
         ("member/wal/replaced-1/wal/log".to_owned(), FileKind::Replaced),
+        ("member/removed-2/wal/log".to_owned(), FileKind::Copies),
         ("member.etcd/snap/db".to_owned(), FileKind::Copies),
         ("member/differing-9/member/wal/log".to_owned(), FileKind::Copies),
     ];
@@ -46,7 +47,7 @@ fn each_file_counts_once_for_its_kind() {
     // Replaced files don't give way before the member has caught up.
     fs::write(path("member/wal/tail-cut"), []).expect("a file operation");
     let ledger = Ledger::measure(&wal, &snap).expect("a file operation");
-    assert_eq!([FileKind::Replaced, FileKind::Copies].map(|kind| ledger.bytes(kind)), [0, 4 * 8192]);
+    assert_eq!([FileKind::Replaced, FileKind::Copies].map(|kind| ledger.bytes(kind)), [0, 5 * 8192]);
 }
 
 #[test]

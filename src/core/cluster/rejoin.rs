@@ -30,6 +30,8 @@ pub struct Applicant {
     pub loss: Option<Loss>,
     /// The member to which the files belong.
     pub owner: Option<Identity>,
+    /// The other members according to the files.
+    pub former_peers: Vec<MemberId>,
     /// The identity that the settings give this member in a new cluster.
     pub founding: Option<Identity>,
     /// Whether the settings let this member join whichever cluster has its peer URL.
@@ -182,6 +184,16 @@ impl Applicant {
             (false, false) => Verdict::Join(identity),
             (_, true) => count_witnesses(identity, &calls, now),
         }
+    }
+
+    /// Whether the files may have acknowledged writes that the cluster lacks, in which this member continues as `identity`.
+    ///
+    /// Only `--force-new-cluster` removes members without their quorum, and it keeps a single one.
+    #[must_use]
+    pub fn may_have_only_copy(&self, identity: Identity, calls: &[Call]) -> bool {
+        let is_voter =
+            |peer: &&MemberId| calls.iter().any(|call| call.to == identity && call.standing.voters.contains(peer));
+        self.loss.is_some() && self.owner != Some(identity) && self.former_peers.iter().filter(is_voter).count() < 2
     }
 
     const fn may_be_new(&self) -> bool {

@@ -245,7 +245,9 @@ impl<M: Medium> Listing<'_, M> {
         }
 
         let own = [self.media[0].entries("")?, self.media[1].entries("")?];
-        let is_copy = |entry: &DirEntry| entry.name.starts_with("member.etcd") || entry.name.starts_with("differing");
+        let is_copy = |entry: &DirEntry| {
+            ["member.etcd", "differing", replaced::REMOVED_PREFIX].iter().any(|prefix| entry.name.starts_with(prefix))
+        };
         for (place, kind) in Place::BOTH.into_iter().zip([FileKind::Log, FileKind::Snapshots]) {
             let is_needed = |entry: &DirEntry| entry.bytes.is_some() && former_name(&entry.name).is_none();
             self.add(kind, place, "", &own[place as usize], |entry| is_needed(entry) && entry.name != DATABASE_NAME);

@@ -107,7 +107,16 @@ async fn bootstrap(config: &Config, identity: Identity, survey: &Survey) -> Resu
 
 fn founding(config: &Config, identity: Identity, may_have_forgotten: bool) -> FirstStart {
     let (members, generation) = (initial_members(config), Generation::default());
-    FirstStart { identity, members, founds: true, may_have_forgotten, generation, is_rejoin: false, etcd: None }
+    FirstStart {
+        identity,
+        members,
+        founds: true,
+        may_have_forgotten,
+        generation,
+        is_rejoin: false,
+        keeps_files: false,
+        etcd: None,
+    }
 }
 
 pub(super) fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
@@ -119,6 +128,7 @@ pub(super) fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
         may_have_forgotten: true,
         generation,
         is_rejoin: false,
+        keeps_files: false,
         etcd: facts.etcd,
     }
 }

@@ -32,6 +32,8 @@ pub struct FirstStart {
     pub generation: Generation,
     /// Whether the new log replaces one with which this member has run.
     pub is_rejoin: bool,
+    /// Whether the old files may be the only copy of some writes.
+    pub keeps_files: bool,
     /// Set if this member joins a cluster that runs etcd.
     pub etcd: Option<EtcdCluster>,
 }

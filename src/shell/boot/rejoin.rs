@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
 use ringd_storage::dir::datadir::DataDir;
-use ringd_storage::dir::replaced;
+use ringd_storage::dir::replaced::{self, REMOVED_PREFIX, REPLACED_PREFIX};
 use ringd_storage::ids::{Generation, UnixNanos};
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::recover::note_empty_start;
@@ -51,9 +51,11 @@ pub(super) async fn decide(
     repaired_at: Option<UnixNanos>,
     restoring: Restoring,
 ) -> Result<FirstStart, StartError> {
+    let (former_peers, peers): (Vec<_>, Vec<_>) = files.iter().flat_map(|files| files.peers.clone()).unzip();
     let mut applicant = Applicant {
         loss: files.as_ref().map(|files| files.loss),
         owner: files.as_ref().and_then(|files| files.owner),
+        former_peers,
         founding: founding_identity(config),
         joins_any: config.initial_cluster_state != ClusterState::New && !bootstrap::is_only_member(config),
         has_peers: files.as_ref().is_some_and(|files| files.has_peers),
@@ -66,11 +68,11 @@ pub(super) async fn decide(
     };
 
     announce(&applicant);
-    let (finding, peers) = match &files {
-        Some(files) => (files.finding.clone(), files.peers.clone()),
+    let finding = match &files {
+        Some(files) => files.finding.clone(),
         None => {
             peer_urls::check(config).await.map_err(StartError::Config)?;
-            (format!("{} contains no log", config.data_dir.display()), Vec::new())
+            format!("{} contains no log", config.data_dir.display())
         }
     };
 
@@ -87,6 +89,10 @@ pub(super) async fn decide(
             announce(&applicant);
         }
 
+        let joining = |identity| FirstStart {
+            keeps_files: applicant.may_have_only_copy(identity, &calls),
+            ..bootstrap::joining(identity, survey.list_with(identity))
+        };
         match verdict {
             Verdict::FirstStart => match bootstrap::attempt(config, &survey, &restoring).await? {
                 Attempt::Start(first_start) => break first_start,
@@ -94,7 +100,7 @@ pub(super) async fn decide(
             },
             Verdict::Join(identity @ Identity { cluster, member }) => {
                 tracing::warn!("{finding}; joining the existing cluster {cluster} as the new member {member}");
-                let mut joining = bootstrap::joining(identity, survey.list_with(identity));
+                let mut joining = joining(identity);
                 if files.is_some() {
                     // The metrics report the generation.
                     joining.generation = joining.generation.next(clock::now());
@@ -106,8 +112,7 @@ pub(super) async fn decide(
                     "{finding}; rejoining the existing cluster {cluster} as member {member}, without a vote until it has caught \
                      up. A new cluster beside that one needs another --initial-cluster-token"
                 );
-                let joining = bootstrap::joining(identity, survey.list_with(identity));
-                break FirstStart { generation, is_rejoin: true, ..joining };
+                break FirstStart { generation, is_rejoin: true, ..joining(identity) };
             }
             Verdict::Wait(Obstacle::Listening) => {}
             Verdict::Wait(obstacle) => rounds.warn(format!("{finding}; {}", explain(config, obstacle, &survey)), ""),
@@ -195,18 +200,23 @@ pub(super) fn create_log(
     loss: Option<Loss>,
     options: WalOptions,
 ) -> Result<(), StartError> {
-    let FirstStart { identity, generation, is_rejoin, .. } = *first_start;
+    let FirstStart { identity, generation, is_rejoin, keeps_files, .. } = *first_start;
     let wal_dir = directory.wal();
 
     // A directory without a log may still have snapshots.
     if loss.is_some() || is_rejoin {
         let lasting = loss.filter(|loss| *loss != Loss::Removed);
         rejoin_notes::mark_unusable(wal_dir, lasting.unwrap_or(Loss::Missing))?;
-        for target in replaced::move_aside(wal_dir, directory.snap())? {
-            tracing::warn!(
-                "moved the old files to {}; after this member has caught up, they are deleted when their space is needed",
-                target.display()
-            );
+
+        let (prefix, fate) = match keeps_files {
+            true => (
+                REMOVED_PREFIX,
+                "they stay until you move them, because after --force-new-cluster they may have writes that the cluster lacks",
+            ),
+            false => (REPLACED_PREFIX, "after this member has caught up, they are deleted when their space is needed"),
+        };
+        for target in replaced::move_aside(wal_dir, directory.snap(), prefix)? {
+            tracing::warn!("moved the old files to {}; {fate}", target.display());
         }
     }
 

@@ -1,6 +1,7 @@
 //! Files with which a member can't start: what is wrong with them, and what they still say about its cluster.
 
 use ringd_storage::dir::datadir::{self, DataDir, DataDirError};
+use ringd_storage::ids::MemberId;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::rejoin_notes::Loss;
 use ringd_storage::log::salvage::salvage;
@@ -20,8 +21,8 @@ pub(super) struct Unusable {
     /// Ends the process if the member doesn't rejoin.
     pub error: StartError,
     pub owner: Option<Identity>,
-    /// The peer URLs of the other members, as far as the files have them.
-    pub peers: Vec<Vec<Url>>,
+    /// The other members and their peer URLs, as far as the files have them.
+    pub peers: Vec<(MemberId, Vec<Url>)>,
     pub has_peers: bool,
 }
 
@@ -111,7 +112,7 @@ impl Unusable {
 
         let others = members.iter().filter(|member| owner.is_none_or(|owner| owner.member != member.id));
         let parse = |urls: &[String]| urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-        let peers: Vec<_> = others.map(|member| parse(&member.peer_urls)).collect();
+        let peers: Vec<_> = others.map(|member| (member.id, parse(&member.peer_urls))).collect();
         let has_peers = !peers.is_empty() || members.iter().next().is_none() && config.initial_cluster.len() > 1;
         Ok(Self { loss, finding, error, owner, peers, has_peers })
     }

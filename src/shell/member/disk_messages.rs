@@ -34,8 +34,8 @@ pub(super) fn log_notice(notice: &DiskNotice, has_mirror: bool, copies_bytes: u6
     if matches!(notice, DiskNotice::NoSpace(_) | DiskNotice::StateTooLarge { .. }) && !has_mirror && copies_bytes >= MIB
     {
         tracing::warn!(
-            "copies in the data directory take {} MiB (member.etcd, differing-INDEX or replaced-N in member): move them to \
-             another disk",
+            "copies in the data directory take {} MiB (member.etcd, differing-INDEX, removed-N or replaced-N in member): move \
+             them to another disk",
             copies_bytes / MIB
         );
     }

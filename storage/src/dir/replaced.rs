@@ -17,20 +17,23 @@ use crate::io::medium::Medium as _;
 use crate::log::format::{OWNER_NAME, parse_spare_name};
 use crate::log::rejoin_notes::belongs_to_log;
 
-const PREFIX: &str = "replaced-";
+pub const REPLACED_PREFIX: &str = "replaced-";
+/// Takes the place of [`REPLACED_PREFIX`] for files of a removed member that only the operator may delete.
+pub const REMOVED_PREFIX: &str = "removed-";
 
 /// The number in the name of a directory with replaced files. `None` for other names.
 #[must_use]
 pub fn parse_name(name: &str) -> Option<u64> {
-    name.strip_prefix(PREFIX)?.parse().ok()
+    name.strip_prefix(REPLACED_PREFIX)?.parse().ok()
 }
 
-/// The directories with replaced files, and their numbers.
+/// The directories with either prefix, and their numbers.
 pub fn list(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<(u64, PathBuf)>> {
+    let number = |name: &str| parse_name(name).or_else(|| name.strip_prefix(REMOVED_PREFIX)?.parse().ok());
     let mut found = Vec::new();
     for root in [parent(snap.path()), wal.path(), snap.path()] {
         let names = FsMedium::open(root)?.list()?;
-        found.extend(names.iter().filter_map(|name| Some((parse_name(name)?, root.join(name)))));
+        found.extend(names.iter().filter_map(|name| Some((number(name)?, root.join(name)))));
     }
     Ok(found)
 }
@@ -38,9 +41,9 @@ pub fn list(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<(u64, PathBuf)>> 
 /// Moves the log, the snapshots and all that was derived from them. Returns the directories that have got files.
 ///
 /// An interruption leaves a part of the files, so the log must have been [marked](crate::log::rejoin_notes::mark_unusable).
-pub fn move_aside(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<PathBuf>> {
+pub fn move_aside(wal: &FsMedium, snap: &FsMedium, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let last = list(wal, snap)?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
-    let name = format!("{PREFIX}{}", last.saturating_add(1));
+    let name = format!("{prefix}{}", last.saturating_add(1));
     let member = parent(snap.path());
 
     // Spares have no data, and the new log may need their space.

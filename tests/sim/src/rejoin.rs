@@ -71,6 +71,7 @@ impl Simulation {
         Applicant {
             loss,
             owner: loss.map(|_| identity),
+            former_peers: Vec::new(),
             founding: Some(identity),
             joins_any: own.config.initial.is_empty() || self.config.auto_bootstrap,
             has_peers: loss.is_some() && self.hosts.len() > 1,

@@ -115,6 +115,18 @@ fn a_removed_member_only_joins_as_another_one() {
 }
 
 #[test]
+fn the_files_of_another_member_are_kept_unless_two_of_its_peers_remain() {
+    let is_kept = |owner, voters| {
+        let former_peers = [2, 3].map(MemberId::new).to_vec();
+        let applicant = Applicant { owner, former_peers, ..with_files(Loss::Damaged) };
+        applicant.may_have_only_copy(OWN, &calls(1, voters))
+    };
+    let owners = [Some(OWN), Some(identity(7, 9)), None];
+    assert_eq!(owners.map(|owner| is_kept(owner, 2)), [false, true, true]);
+    assert_eq!(owners.map(|owner| is_kept(owner, 3)), [false; 3]);
+}
+
+#[test]
 fn damage_is_repaired_once_a_day() {
     let after_hours = |hours: u64| {
         let repaired_at = Some(UnixNanos::new(NOW.get() - hours * 3_600_000_000_000));
