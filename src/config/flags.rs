@@ -9,6 +9,9 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use ringd_input::visible;
 
+/// The default of `--initial-cluster-token`.
+pub(crate) const DEFAULT_TOKEN: &str = "etcd-cluster";
+
 /// The syntax of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlagKind {
@@ -254,7 +257,7 @@ pub const FLAGS: &[Flag] = &[
     flag("initial-advertise-peer-urls", Urls, "http://localhost:2380", Clustering, Effective, "URLs under which other members reach this member. A member that joins a cluster or listens on 0.0.0.0 uses its URLs in --initial-cluster instead of the default."),
     flag("initial-cluster", Text, "", Clustering, Effective, "Members of the cluster at the first start, in the form NAME=PEER-URL,NAME=PEER-URL. The default is this member alone."),
     flag("initial-cluster-state", Choice(&["new", "existing", "auto"]), "new", Clustering, Effective, "What the first start does: 'new' founds a cluster with the members of --initial-cluster, 'existing' joins a running cluster, and 'auto' asks the other members which of the two applies."),
-    flag("initial-cluster-token", Exact, "etcd-cluster", Clustering, Effective, "Token that keeps clusters apart whose members have the same names and URLs. All members of a cluster need the same token."),
+    flag("initial-cluster-token", Exact, DEFAULT_TOKEN, Clustering, Effective, "Token that keeps clusters apart whose members have the same names and URLs. All members of a cluster need the same token."),
     flag("advertise-client-urls", Urls, "http://localhost:2379", Clustering, Effective, "URLs under which clients reach this member. Required if --listen-client-urls is given as a flag or variable."),
     flag("discovery", Text, "", Clustering, Effective, "URL of the discovery token with which the members of a new cluster find each other: http://HOST[:PORT]/v2/keys/TOKEN on any server with etcd's v2 API."),
     flag("discovery-fallback", Choice(&["proxy", "exit"]), "proxy", Clustering, Effective, "What to do if --discovery finds a cluster that already has all of its members: 'proxy' starts a v2 proxy, 'exit' ends the process."),

@@ -199,7 +199,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
 
     let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
-    let callers = Callers::new(secret.clone(), token_hash(config));
+    let callers = Callers::new(secret.clone(), token_hash(&config.initial_cluster_token));
     let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.threshold(), callers));
     pre_start.replaces_etcd.set(resources.is_none());
 
@@ -293,7 +293,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
             has_peer_secret: secret.is_some(),
             is_strict: config.strict_permissions,
         },
-        cluster_token: token_hash(config),
+        cluster_token: token_hash(&config.initial_cluster_token),
         log_clients: config.log_clients,
         etcd_version: config.etcd_version.clone(),
         limits: RequestLimits { http1: config.limits, v3: config.v3_limits },
@@ -306,8 +306,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     };
     let front = Frontend::new(Rc::clone(&member), options);
 
-    let own_urls = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
-    let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, own_urls, !config.force_new_cluster);
+    let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, config);
 
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(Rc::clone(&peer_tls))).detach();

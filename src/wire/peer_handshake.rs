@@ -18,7 +18,7 @@ pub const STREAM_PATH: &str = "/raft/stream";
 pub const SNAPSHOT_PATH: &str = "/raft/snapshot";
 /// The value of `Upgrade`.
 const UPGRADE: &str = "ringd-raft";
-/// Maximum number of headers. ringd sends at most twelve.
+/// Maximum number of headers. ringd sends at most thirteen.
 const HEADERS_MAX: usize = 32;
 /// Maximum number of peer URLs in a handshake. Further ones are ignored.
 pub(super) const URLS_MAX: usize = 16;

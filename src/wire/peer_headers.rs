@@ -8,6 +8,7 @@ use crate::core::raft::replica::LogPosition;
 
 /// The process, the reached process or `-`, 1 during a rejoin or else 0, and `MEMBER=GENERATION` for each generation.
 const PRESENCE: &str = "X-Ringd-Presence";
+const FOUNDING_ID: &str = "X-Ringd-Founding-ID";
 const TOKEN: &str = "X-Ringd-Token";
 const HAS_PEERS: &str = "X-Ringd-Has-Peers";
 const ARCHIVE_END: &str = "X-Ringd-Archive-End";
@@ -21,13 +22,14 @@ fn find<'a>(head: &'a [u8], name: &str) -> Option<&'a str> {
     headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
 }
 
-/// The header line for a handshake or its response.
+/// The header lines for a handshake or its response.
 pub fn render_presence(presence: &Presence) -> String {
-    let Presence { process, reached, is_rejoining, generations } = presence;
+    let Presence { process, reached, founding_id, is_rejoining, generations } = presence;
     let reached = reached.map_or_else(|| "-".to_owned(), |process| format!("{process:x}"));
     let generations: Vec<_> =
         generations.iter().map(|(member, generation)| format!(" {member}={generation}")).collect();
-    format!("{PRESENCE}: {process:x} {reached} {}{}\r\n", u8::from(*is_rejoining), generations.concat())
+    let founding_id = founding_id.map_or_else(String::new, |id| format!("{FOUNDING_ID}: {id}\r\n"));
+    format!("{PRESENCE}: {process:x} {reached} {}{}\r\n{founding_id}", u8::from(*is_rejoining), generations.concat())
 }
 
 /// Returns `None` if the header is missing or invalid.
@@ -40,6 +42,7 @@ pub fn parse_presence(head: &[u8]) -> Option<Presence> {
     Some(Presence {
         process: hex(words.next()?)?,
         reached: hex(words.next()?),
+        founding_id: find(head, FOUNDING_ID).and_then(hex).map(MemberId::new),
         is_rejoining: words.next()? == "1",
         generations: words.take(GENERATIONS_MAX).map(generation).collect::<Option<_>>()?,
     })
@@ -95,7 +98,9 @@ mod tests {
 
     #[test]
     fn headers_read_back_and_invalid_ones_count_as_missing() {
-        for line in ["X-Ringd-Presence: a1 - 0\r\n", "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\n"] {
+        for line in
+            ["X-Ringd-Presence: a1 - 0\r\n", "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\nX-Ringd-Founding-ID: d\r\n"]
+        {
             assert_eq!(render_presence(&parse_presence(line.as_bytes()).unwrap()), line);
             assert_eq!(parse_presence(format!("HTTP/1.1 200 OK\r\n\r\n{line}").as_bytes()), None, "in the body");
         }

@@ -193,6 +193,38 @@ fn a_founder_stops_when_its_former_peers_call_later() {
     assert!(!has(&cluster, 0, "old"));
 }
 
+/// After a restore, the IDs don't follow from the flags of kubeadm's first member.
+#[test]
+fn a_founder_stops_for_former_peers_with_other_ids() {
+    let mut cluster = Cluster::new(2, &["--initial-cluster-token=restore"]).with_elections();
+    cluster.flags.insert(0, secret_flag(&cluster, "right"));
+    let mut cluster = with_key(cluster.started());
+    cluster.flags.pop();
+    cluster.kill(1);
+    cluster.destroy(0);
+
+    start_in_order(&mut cluster, 0);
+    assert!(!has(&cluster, 0, "old"));
+    cluster.restart(1);
+    let (code, log) = cluster.wait_for_exit(0);
+    assert!(code == Some(1) && log.contains("has a second cluster"), "{log}");
+
+    fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
+    start_in_order(&mut cluster, 0);
+    assert!(has(&cluster, 0, "old"));
+
+    // A cluster that an earlier process has created, such as `snapshot restore`, may be the operator's choice.
+    cluster.destroy(0);
+    cluster.spawn(0, &cluster.initial(&[0]), &["--ringd-rejoin=false"]);
+    put(&cluster, 0, "new");
+    cluster.all().into_iter().for_each(|member| cluster.kill(member));
+    start_in_order(&mut cluster, 0);
+    cluster.wait_until_served(0);
+    cluster.restart(1);
+    cluster.wait_for_log(0, "cluster ID mismatch");
+    assert!(has(&cluster, 0, "new"));
+}
+
 #[test]
 fn an_old_directory_does_not_vote() {
     for mut cluster in [three(&[]), three_with_secret()] {

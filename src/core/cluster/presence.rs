@@ -24,6 +24,8 @@ pub struct Presence {
     pub process: u64,
     /// The process to which the sender has a stream, at the peer URL of the receiver.
     pub reached: Option<u64>,
+    /// The ID that the receiver would have in a new cluster with the sender's `--initial-cluster-token`.
+    pub founding_id: Option<MemberId>,
     /// Whether the sender has lost its log, and hasn't caught up yet.
     pub is_rejoining: bool,
     /// The generations that the sender knows, including its own. That of the receiver is durable.

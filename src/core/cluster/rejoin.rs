@@ -153,7 +153,10 @@ impl Applicant {
             };
         }
 
-        let remembers = |call: &Call| call.standing.knows_you && self.could_be(call.to.cluster, Some(call.to.member));
+        let remembers = |call: &Call| {
+            let ids = [Some(call.to.member), call.presence.founding_id];
+            call.standing.knows_you && ids.into_iter().any(|id| self.could_be(call.to.cluster, id))
+        };
         self.has_peers |= calls.iter().any(remembers)
             || answers.iter().any(|answer| answer.kind == AnswerKind::NoLog { has_peers: true });
 

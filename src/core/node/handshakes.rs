@@ -7,7 +7,7 @@ use ringd_storage::log::rejoin_notes::{Generations, Loss, RejoinNotes};
 use super::Node;
 use crate::cluster::membership::BOOTSTRAP_TERM;
 use crate::cluster::presence::{GENERATIONS_MAX, Objection, Presence};
-use crate::cluster::rejoin::is_witness;
+use crate::cluster::rejoin::{Call, is_witness};
 use crate::event::Standing;
 use crate::input::Input;
 use crate::raft::replica::Replica;
@@ -19,6 +19,8 @@ pub(super) struct Handshakes {
     stored: Generations,
     /// `--ringd-rejoin`
     may_rejoin: bool,
+    /// Whether this process has founded an empty cluster.
+    has_founded: bool,
 }
 
 impl Handshakes {
@@ -54,10 +56,16 @@ pub struct Greeting {
 impl Node {
     /// Passes the notes beside the recovered log. Must precede the first input.
     pub fn set_rejoin_notes(&mut self, notes: RejoinNotes, may_rejoin: bool) {
-        self.handshakes = Handshakes { known: notes.generations.clone(), stored: notes.generations, may_rejoin };
+        self.handshakes =
+            Handshakes { known: notes.generations.clone(), stored: notes.generations, may_rejoin, has_founded: false };
         if notes.is_rejoining {
             self.start.begin_rejoin(&mut self.shared.replica);
         }
+    }
+
+    /// Reports that this process has founded an empty cluster.
+    pub const fn set_founded(&mut self) {
+        self.handshakes.has_founded = true;
     }
 
     /// Whether this member has lost its log, and hasn't caught up yet.
@@ -89,6 +97,7 @@ impl Node {
         Presence {
             process: self.shared.config.seed,
             reached,
+            founding_id: None,
             is_rejoining: self.is_rejoining(),
             generations: generations.map(|(member, generation)| (*member, *generation)).collect(),
         }
@@ -143,14 +152,18 @@ impl Node {
             && self.term() <= BOOTSTRAP_TERM
     }
 
-    /// Whether a caller with this cluster's ID shows that this member has founded the cluster a second time. The only voter knows all
-    /// members that its cluster has had, unless `--force-new-cluster` has removed some.
+    /// Whether a call shows that this member has founded its cluster a second time. The only voter knows all members that its
+    /// cluster has had, unless `--force-new-cluster` has removed some.
+    ///
+    /// A caller with another cluster ID only stops the founding process. Any other cluster may be a deliberate restore.
     #[must_use]
-    pub fn is_former_peer(&self, caller: MemberId, standing: &Standing) -> bool {
-        let members = self.known_members();
+    pub fn is_former_peer(&self, call: &Call) -> bool {
+        let (config, members) = (&self.shared.config, self.known_members());
+        let has_same_settings = self.handshakes.has_founded && call.presence.founding_id == Some(config.id);
         self.follows_rejoin_rule()
-            && standing.knows_you
-            && members.get(caller).is_none()
+            && (call.to.cluster == config.cluster || has_same_settings)
+            && call.standing.knows_you
+            && members.get(call.from).is_none()
             && members.removed().next().is_none()
             && self.is_leader()
             && self.shared.is_only_voter()

@@ -79,8 +79,8 @@ pub fn founding_identity(config: &Config) -> Option<Identity> {
 
 /// The hash by which members compare their `--initial-cluster-token`.
 #[must_use]
-pub fn token_hash(config: &Config) -> u64 {
-    membership::member_id(&[String::new()], &config.initial_cluster_token).get()
+pub fn token_hash(token: &str) -> u64 {
+    membership::member_id(&[String::new()], token).get()
 }
 
 /// Determines the format level of a member that doesn't announce it. Members of level 1 don't send their term with the

@@ -311,7 +311,10 @@ pub(crate) async fn open_node(
         }
     }
 
-    let opened = resources.into_opened(config, (recovered, state, values), is_restored)?;
+    let mut opened = resources.into_opened(config, (recovered, state, values), is_restored)?;
+    if founds == Some(true) && restoring.is_none() {
+        opened.node.set_founded();
+    }
     Ok(Opened { initial_members, tail_cut_reason, ..opened })
 }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use ringd_storage::log::format::Identity;
 
 use super::etcd::join::ask_cluster;
-use super::identity::ClusterFacts;
+use super::identity::{ClusterFacts, token_hash};
 use super::peer_urls;
+use crate::config::flags::DEFAULT_TOKEN;
 use crate::config::server::Config;
 use crate::config::url::{self, Url};
 use crate::core::cluster::rejoin::{Answer, AnswerKind, Listed};
@@ -93,7 +94,10 @@ impl Survey {
                 let you = own.map(|own| Listed { id: own.id, has_started: !own.name.is_empty() });
                 AnswerKind::Members { index: facts.index, you }
             };
-            answers.push(Answer { cluster: facts.cluster, has_same_token: facts.start.token == Some(token), kind });
+
+            // 0.4.0 sends no token. An operator who wants a new cluster beside it has changed the default.
+            let has_same_token = facts.start.token.unwrap_or_else(|| token_hash(DEFAULT_TOKEN)) == token;
+            answers.push(Answer { cluster: facts.cluster, has_same_token, kind });
         }
         answers
     }

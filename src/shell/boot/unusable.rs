@@ -54,7 +54,7 @@ impl Unusable {
             Loss::Outdated => "is outdated, because this member has since run with another directory or disk",
             Loss::Removed => "belongs to a member that was removed",
             Loss::SecondCluster => {
-                "has a second cluster with the ID of an existing one, because this member has started without its data while the \
+                "has a second cluster beside an existing one, because this member has started without its data while the \
                  other members couldn't reach it"
             }
         };

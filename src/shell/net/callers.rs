@@ -13,6 +13,7 @@ use ringd_storage::log::format::Identity;
 use super::stream::Stream;
 use super::{peer_secret, transfer};
 use crate::config::url::Url;
+use crate::core::cluster::presence::Presence;
 use crate::core::cluster::rejoin::Call;
 use crate::core::event::Standing;
 use crate::shell::host::clock;
@@ -71,9 +72,7 @@ impl Callers {
         };
 
         if is_authentic(self.secret.as_ref(), stream, &handshake).await? {
-            let Handshake { cluster, from, to, standing, .. } = handshake;
-            let (to, presence) = (Identity { cluster, member: to }, parse_presence(request).unwrap_or_default());
-            self.add(request, Some(Call { from, to, standing, presence }));
+            self.add(request, Some(call_of(&handshake, parse_presence(request))));
         }
         Ok(self.secret.is_none())
     }
@@ -89,6 +88,11 @@ impl Callers {
             callers.push(Caller { at: clock::monotonic(), urls, call });
         }
     }
+}
+
+pub fn call_of(handshake: &Handshake, presence: Option<Presence>) -> Call {
+    let to = Identity { cluster: handshake.cluster, member: handshake.to };
+    Call { from: handshake.from, to, standing: handshake.standing.clone(), presence: presence.unwrap_or_default() }
 }
 
 /// Whether a caller has the same secret as this process, or both have none. With a secret, the connection must be closed afterwards.

@@ -92,7 +92,7 @@ async fn serve(
     (handshake, presence): (Handshake, Option<Presence>),
     rest: &[u8],
 ) -> io::Result<()> {
-    if admission::check_former_peer(streams, stream, &handshake).await? {
+    if admission::check_former_peer(streams, stream, &handshake, presence.clone()).await? {
         return Ok(());
     }
 
@@ -120,7 +120,7 @@ async fn serve(
     };
     let is_accepted = verdict == HandshakeVerdict::Accepted;
     let nonce = secret.filter(|_| is_accepted).map(|_| peer_secret::draw_nonce()).transpose()?;
-    render_verdict_with(&mut out, &verdict, own, &standing, nonce, &admission::presence_line(streams, handshake.from));
+    render_verdict_with(&mut out, &verdict, own, &standing, nonce, &admission::presence_lines(streams, handshake.from));
     if !is_accepted {
         log_verdict(streams, &handshake, &verdict);
         return finish(stream, &out).await;

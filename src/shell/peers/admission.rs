@@ -9,14 +9,15 @@ use ringd_storage::log::rejoin_notes::{Generations, Loss, mark_unusable, store_g
 
 use super::streams::PeerStreams;
 use crate::config::url::Url;
-use crate::core::cluster::presence::Objection;
+use crate::core::cluster::membership::member_id;
+use crate::core::cluster::presence::{Objection, Presence};
 use crate::core::input::Input;
 use crate::core::node::handshakes::Greeting;
 use crate::shell::boot::identity;
 use crate::shell::host::ending::{die, restart};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::outboxes::Peer;
-use crate::shell::net::callers::is_authentic;
+use crate::shell::net::callers::{call_of, is_authentic};
 use crate::shell::net::stream::Stream;
 use crate::wire::peer_handshake::Handshake;
 use crate::wire::peer_headers::render_presence;
@@ -29,9 +30,11 @@ pub(super) fn reached(streams: &PeerStreams, member: MemberId) -> Option<u64> {
     streams.member.peers.get(member).filter(|peer| peer.is_connected() && !peer.runs_etcd())?.process.get()
 }
 
-/// The header line about this process for a handshake with `member`.
-pub(super) fn presence_line(streams: &PeerStreams, member: MemberId) -> String {
-    render_presence(&streams.member.node.borrow().presence(member, reached(streams, member)))
+/// The header lines about this process for a handshake with `member`.
+pub(super) fn presence_lines(streams: &PeerStreams, member: MemberId) -> String {
+    let node = streams.member.node.borrow();
+    let founding_id = node.known_members().get(member).map(|it| member_id(&it.peer_urls, &streams.cluster_token));
+    render_presence(&Presence { founding_id, ..node.presence(member, reached(streams, member)) })
 }
 
 /// Queues all known generations for a member, if it is connected and its version knows them.
@@ -107,22 +110,22 @@ pub(super) async fn take_response(streams: &PeerStreams, greeting: Greeting) -> 
 pub(super) async fn check_former_peer(
     streams: &PeerStreams,
     stream: &mut Stream,
-    call: &Handshake,
+    handshake: &Handshake,
+    presence: Option<Presence>,
 ) -> io::Result<bool> {
-    let is_claimed = || {
-        let node = streams.member.node.borrow();
-        call.cluster == node.config().cluster && node.is_former_peer(call.from, &call.standing)
-    };
+    let call = call_of(handshake, presence);
+    let is_claimed = || streams.member.node.borrow().is_former_peer(&call);
     if !is_claimed() {
         return Ok(false);
     }
 
-    if is_authentic(streams.secret.as_ref(), stream, call).await? {
-        for url in call.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+    if is_authentic(streams.secret.as_ref(), stream, handshake).await? {
+        for url in handshake.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
             let Ok(facts) = identity::ask(&streams.tls, &url, ASK_LIMIT).await else { continue };
             let is_listed = |id| facts.members.iter().any(|member| member.id == id);
-            if facts.cluster == call.cluster && is_listed(call.from) && is_listed(call.to) && is_claimed() {
-                let why = format!("member {} at {url} has this cluster's ID, but other members", call.from);
+            if facts.cluster == call.to.cluster && is_listed(call.from) && is_listed(call.to.member) && is_claimed() {
+                let why =
+                    format!("member {} at {url} knows this member, but has a cluster with other members", call.from);
                 give_up_log(streams, Loss::SecondCluster, &why);
             }
         }

@@ -168,7 +168,7 @@ pub async fn open(
         let mut stream = dial::reach(&streams.tls, url).await?;
         is_connected.set(true);
         let mut bytes = Vec::new();
-        render_request_with(&mut bytes, &url.host_port(), &sent, &admission::presence_line(streams, to));
+        render_request_with(&mut bytes, &url.host_port(), &sent, &admission::presence_lines(streams, to));
         transfer::send(&mut stream, &bytes).await?;
         bytes.clear();
         let response = http_client::receive_head(&mut stream, &mut bytes, parse_response).await?;

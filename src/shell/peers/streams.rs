@@ -13,6 +13,7 @@ use std::task::Poll;
 use bytes::BytesMut;
 use ringd_storage::ids::{ClusterId, MemberId};
 
+use crate::config::server::Config;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
@@ -51,6 +52,8 @@ pub struct PeerStreams {
     pub secret: Option<PeerSecret>,
     /// The peer URLs that this member announces until it is in the member list.
     pub own_urls: Vec<String>,
+    /// `--initial-cluster-token`
+    pub cluster_token: String,
     /// False if a start with the same settings would change the cluster.
     pub may_restart: bool,
     pub incoming: RefCell<Vec<Rc<IncomingStream>>>,
@@ -73,20 +76,15 @@ pub struct PeerStreams {
 
 impl PeerStreams {
     #[must_use]
-    pub fn new(
-        front: &'static Frontend,
-        tls: Rc<TlsContext>,
-        secret: Option<PeerSecret>,
-        own_urls: Vec<String>,
-        may_restart: bool,
-    ) -> Rc<Self> {
+    pub fn new(front: &'static Frontend, tls: Rc<TlsContext>, secret: Option<PeerSecret>, config: &Config) -> Rc<Self> {
         Rc::new(Self {
             member: Rc::clone(&front.member),
             front,
             tls,
             secret,
-            own_urls,
-            may_restart,
+            own_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+            cluster_token: config.initial_cluster_token.clone(),
+            may_restart: !config.force_new_cluster,
             incoming: RefCell::default(),
             receiving: Cell::default(),
             rejects_snapshots: Cell::default(),

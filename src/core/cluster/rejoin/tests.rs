@@ -86,6 +86,10 @@ fn a_cluster_is_recognized_by_an_id_or_the_token() {
     assert_eq!(decide(founder_of(9, 9), &[Answer { has_same_token: true, ..answer }], &calls), REJOIN);
     assert_eq!(decide(Applicant { joins_any: true, ..founder_of(9, 9) }, &[answer], &calls), REJOIN);
     assert_eq!(decide(founder_of(9, 9), &[answer], &calls), Verdict::FirstStart);
+
+    let mut call = calls[0].clone();
+    call.presence.founding_id = Some(MemberId::new(9));
+    assert_eq!(decide(founder_of(9, 9), &[], &[call]), TOO_FEW, "a call suffices");
 }
 
 #[test]
