@@ -9,9 +9,7 @@
 
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
-use glommio::timer::Timer;
 use ringd_storage::ids::{ClusterId, Generation, MemberId};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
@@ -20,6 +18,7 @@ use ringd_storage::log::remedy;
 use ringd_storage::payload::members::KnownMember;
 
 use super::identity::{ClusterFacts, FirstStart, founding_identity, initial_members};
+use super::rounds::Rounds;
 use super::survey::{Response, Survey};
 use super::{StartError, peer_urls, role};
 use crate::api::v2::discovery::DiscoveryError;
@@ -33,15 +32,7 @@ use crate::core::cluster::membership::Member;
 use crate::core::raft::entries::Append;
 use crate::core::raft::replica::LogPosition;
 use crate::shell::host::random::random_u64;
-use crate::shell::host::supervisor;
 use crate::shell::net::tls::files::TlsContext;
-
-/// Time limit for the answer from one URL of another member.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
-/// Pause between rounds of questions about the cluster to join.
-const JOIN_PAUSE: Duration = Duration::from_secs(1);
-/// Number of these rounds per log message.
-const ROUNDS_PER_MESSAGE: u32 = 10;
 
 /// What `--ringd-restore-from` means for the founding of a cluster.
 pub(super) enum Restoring {
@@ -187,20 +178,15 @@ fn explain_silence(survey: &Survey) -> Result<String, StartError> {
 
 /// Asks the other members of `--initial-cluster` until one with data answers.
 pub(super) async fn find_cluster(config: &Config, tls: &Rc<TlsContext>) -> Result<ClusterFacts, StartError> {
-    let mut rounds = 0;
+    let mut rounds = Rounds::begin();
     loop {
-        let survey = Survey::take(config, tls, Vec::new(), ASK_LIMIT).await;
+        let survey = Survey::take(config, tls, Vec::new(), rounds.ask_limit()).await;
         if let Some(facts) = survey.newest_list() {
             return Ok(facts.clone());
         }
 
-        let why = explain_silence(&survey)?;
-        if rounds % ROUNDS_PER_MESSAGE == 0 {
-            tracing::warn!("{why}");
-        }
-        supervisor::waiting().await;
-        rounds += 1;
-        Timer::new(JOIN_PAUSE).await;
+        rounds.warn(explain_silence(&survey)?, "");
+        rounds.pause().await;
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod rejoin;
 mod restart;
 mod restore;
 pub(crate) mod role;
+mod rounds;
 pub(crate) mod srv;
 mod survey;
 mod unusable;

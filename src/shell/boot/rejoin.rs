@@ -2,9 +2,7 @@
 //! and creates the new log.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
-use glommio::timer::Timer;
 use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::dir::replaced::{self, REMOVED_PREFIX, REPLACED_PREFIX};
 use ringd_storage::ids::{Generation, UnixNanos};
@@ -15,6 +13,7 @@ use ringd_storage::log::wal::{Wal, WalOptions};
 
 use super::bootstrap::{self, Attempt, Restoring};
 use super::identity::{FirstStart, founding_identity};
+use super::rounds::{LATE_ASK_LIMIT, Rounds};
 use super::survey::Survey;
 use super::unusable::{Unusable, may_have_peers};
 use super::{StartError, peer_urls};
@@ -22,23 +21,10 @@ use crate::config::ClusterState;
 use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::rejoin::{Applicant, Obstacle, Refusal, Verdict};
-use crate::shell::host::{clock, supervisor};
+use crate::shell::host::clock;
 use crate::shell::net::callers::Callers;
 use crate::shell::net::tls::files::TlsContext;
 use crate::wire::peer_headers::StartHeaders;
-
-/// How long a founder waits for the calls of former peers, which try at least twice a second.
-const LISTEN_TIME: Duration = Duration::from_secs(1);
-/// Time limit for the answer from one URL of another member.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
-/// Like [`ASK_LIMIT`], after [`PATIENCE`]. Members answer immediately, unless the machine or the network is slow.
-const LATE_ASK_LIMIT: Duration = Duration::from_secs(5);
-/// Pause between rounds of questions. It is short, because the members are often started together.
-const PAUSE: Duration = Duration::from_millis(40);
-/// Like [`PAUSE`], after [`PATIENCE`].
-const LATE_PAUSE: Duration = Duration::from_secs(1);
-/// Time before the first warning, so that members which are started one after the other cause none.
-const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Determines the identity of this member. `files` is `None` if the directory is empty. Changes no file.
 ///
@@ -76,9 +62,9 @@ pub(super) async fn decide(
         }
     };
 
-    let mut rounds = Rounds { begun: clock::monotonic(), stalled: Duration::ZERO, logged: String::new() };
+    let mut rounds = Rounds::begin();
     let first_start = loop {
-        let has_listened = rounds.begun.elapsed() >= LISTEN_TIME + rounds.stalled || !may_have_peers(config);
+        let has_listened = rounds.has_listened() || !may_have_peers(config);
         let (calls, urls) = if config.rejoin { callers.recent() } else { Default::default() };
         let survey = Survey::take(config, tls, [urls, peers.clone()].concat(), rounds.ask_limit()).await;
 
@@ -130,42 +116,6 @@ pub(super) async fn decide(
 
     callers.answer.set(None);
     Ok(first_start)
-}
-
-/// The timing and the log messages of the rounds of questions.
-struct Rounds {
-    begun: Instant,
-    /// The time in which this process hasn't run, and couldn't notice calls.
-    stalled: Duration,
-    logged: String,
-}
-
-impl Rounds {
-    fn is_late(&self) -> bool {
-        self.begun.elapsed() >= PATIENCE
-    }
-
-    fn ask_limit(&self) -> Duration {
-        if self.is_late() { LATE_ASK_LIMIT } else { ASK_LIMIT }
-    }
-
-    /// Logs why this member waits, if that has changed. The `details` may differ in each round.
-    fn warn(&mut self, what: String, details: &str) {
-        if self.is_late() && self.logged != what {
-            tracing::warn!("{what}{details}");
-            self.logged = what;
-        }
-    }
-
-    async fn pause(&mut self) {
-        if self.is_late() {
-            supervisor::waiting().await;
-        }
-
-        let (begun, pause) = (clock::monotonic(), if self.is_late() { LATE_PAUSE } else { PAUSE });
-        Timer::new(pause).await;
-        self.stalled += begun.elapsed().saturating_sub(pause);
-    }
 }
 
 fn explain(config: &Config, obstacle: Obstacle, survey: &Survey) -> String {

@@ -36,7 +36,7 @@ use crate::wire::peer_proof::ProofContext;
 
 /// Pause after the first failed attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Longest pause. A founder that has lost its data must get a call while it listens (`boot/rejoin.rs`), also on a busy machine.
+/// Longest pause. A founder that has lost its data must get a call while it listens (`boot/rounds.rs`), also on a busy machine.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of different reasons that are logged for a member until it is reached. Each reason is logged once.
