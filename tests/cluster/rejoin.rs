@@ -320,6 +320,25 @@ fn damaged_files_stay_and_are_replaced_only_once_a_day() {
 }
 
 #[test]
+fn a_snapshot_of_the_leader_does_not_say_whose_files_are_damaged() {
+    let mut cluster = three(&["--snapshot-count=10", "--snapshot-catchup-entries=1"]);
+    wait_until("a snapshot", || {
+        put(&cluster, 1, "new");
+        cluster.snapshots(1) > 0
+    });
+    cluster.kill(0);
+    cluster.stop(1);
+    fs::remove_dir_all(path(&cluster, 0, "snap")).expect("a directory");
+    copy(&path(&cluster, 1, "snap"), &path(&cluster, 0, "snap"));
+
+    fs::remove_file(path(&cluster, 0, "owner")).expect("a file");
+    files(&path(&cluster, 0, "wal"), "wal").iter().for_each(|segment| flip_bit(segment, 0));
+    (0..2).for_each(|member| start(&mut cluster, member));
+    let line = cluster.wait_for_log(0, "is damaged");
+    assert!(has(&cluster, 0, "old"), "{line}");
+}
+
+#[test]
 fn a_log_on_its_own_disk_is_replaced() {
     let (mut cluster, disk) = (Cluster::new(3, &[]).with_elections(), scratch_on_disk());
     let wal_dir = disk.path().join("wal");

@@ -196,7 +196,8 @@ impl Applicant {
     pub fn may_have_only_copy(&self, identity: Identity, calls: &[Call]) -> bool {
         let is_voter =
             |peer: &&MemberId| calls.iter().any(|call| call.to == identity && call.standing.voters.contains(peer));
-        self.loss.is_some() && self.owner != Some(identity) && self.former_peers.iter().filter(is_voter).count() < 2
+        let may_be_left_out = |owner| owner != identity && self.former_peers.iter().filter(is_voter).count() < 2;
+        self.loss.is_some() && self.owner.is_none_or(may_be_left_out)
     }
 
     const fn may_be_new(&self) -> bool {

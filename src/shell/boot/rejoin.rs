@@ -159,10 +159,9 @@ pub(super) fn create_log(
         rejoin_notes::mark_unusable(wal_dir, lasting.unwrap_or(Loss::Missing))?;
 
         let (prefix, fate) = match keeps_files {
-            true => (
-                REMOVED_PREFIX,
-                "they stay until you move them, because after --force-new-cluster they may have writes that the cluster lacks",
-            ),
+            true => {
+                (REMOVED_PREFIX, "they stay until you move them, because they may have writes that the cluster lacks")
+            }
             false => (REPLACED_PREFIX, "after this member has caught up, they are deleted when their space is needed"),
         };
         for target in replaced::move_aside(wal_dir, directory.snap(), prefix)? {

@@ -4,7 +4,7 @@ use ringd_storage::dir::datadir::{self, DataDir, DataDirError};
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::rejoin_notes::Loss;
-use ringd_storage::log::salvage::salvage;
+use ringd_storage::log::salvage::{owner_of_log, salvage};
 use ringd_storage::log::walk::WalkError;
 
 use super::StartError;
@@ -106,14 +106,15 @@ impl Unusable {
         }
 
         let (wal, snap) = (directory.wal().clone(), directory.snap().clone());
-        let read = move || salvage(&wal, &snap).ok().map(|found| (found.contents.identity, found.members));
-        let (identity, members) = glommio::executor().spawn_blocking(read).await.unzip();
-        let (owner, members) = (directory.owner().or(identity), members.unwrap_or_default());
+        let read = move || (owner_of_log(&wal), salvage(&wal, &snap).map(|found| found.members).unwrap_or_default());
+        let (identity, members) = glommio::executor().spawn_blocking(read).await;
+        let owner = directory.owner().or(identity);
 
-        let others = members.iter().filter(|member| owner.is_none_or(|owner| owner.member != member.id));
+        let count = members.iter().count();
+        let others = members.iter().filter(|member| owner.map_or(count > 1, |owner| owner.member != member.id));
         let parse = |urls: &[String]| urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         let peers: Vec<_> = others.map(|member| (member.id, parse(&member.peer_urls))).collect();
-        let has_peers = !peers.is_empty() || members.iter().next().is_none() && config.initial_cluster.len() > 1;
+        let has_peers = !peers.is_empty() || count == 0 && config.initial_cluster.len() > 1;
         Ok(Self { loss, finding, error, owner, peers, has_peers })
     }
 }

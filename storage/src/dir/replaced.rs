@@ -18,7 +18,7 @@ use crate::log::format::{OWNER_NAME, parse_spare_name};
 use crate::log::rejoin_notes::belongs_to_log;
 
 pub const REPLACED_PREFIX: &str = "replaced-";
-/// Takes the place of [`REPLACED_PREFIX`] for files of a removed member that only the operator may delete.
+/// Takes the place of [`REPLACED_PREFIX`] for files of a removed or unknown member that only the operator may delete.
 pub const REMOVED_PREFIX: &str = "removed-";
 
 /// The number in the name of a directory with replaced files. `None` for other names.
@@ -50,8 +50,9 @@ pub fn move_aside(wal: &FsMedium, snap: &FsMedium, prefix: &str) -> io::Result<V
     wal.list()?.iter().filter(|name| parse_spare_name(name).is_some()).try_for_each(|name| wal.remove(name))?;
 
     let mut targets = Vec::new();
+    // The name of the owner moves last, because the next start needs it after an interruption.
     let parts =
-        [(member, "", is_derived as fn(&str) -> bool), (snap.path(), "snap", is_data), (wal.path(), "wal", is_data)];
+        [(snap.path(), "snap", is_data as fn(&str) -> bool), (wal.path(), "wal", is_data), (member, "", is_derived)];
     for (source, part, must_move) in parts {
         let mut names = FsMedium::open(source)?.list()?;
         names.retain(|name| must_move(name));

@@ -98,6 +98,13 @@ impl EntryRun {
     }
 }
 
+/// The member in the first readable segment. A snapshot may name another member, which has sent it.
+#[doc(hidden)]
+pub fn owner_of_log(wal_dir: &impl Medium) -> Option<Identity> {
+    let names = walk::names(wal_dir).ok()?;
+    names.segments.iter().find_map(|name| Some(Frames::open(wal_dir, name).ok()?.segment.header().identity))
+}
+
 /// Reads all valid frames that belong to the same member as the first readable segment.
 fn read_runs<M: Medium>(wal_dir: &M) -> Result<(Option<Identity>, Vec<EntryRun>), WalkError> {
     let names = walk::names(wal_dir)?;

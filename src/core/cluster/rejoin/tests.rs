@@ -127,7 +127,7 @@ fn the_files_of_another_member_are_kept_unless_two_of_its_peers_remain() {
     };
     let owners = [Some(OWN), Some(identity(7, 9)), None];
     assert_eq!(owners.map(|owner| is_kept(owner, 2)), [false, true, true]);
-    assert_eq!(owners.map(|owner| is_kept(owner, 3)), [false; 3]);
+    assert_eq!(owners.map(|owner| is_kept(owner, 3)), [false, false, true]);
 }
 
 #[test]
