@@ -378,6 +378,16 @@ fn a_member_that_was_removed_and_added_again_joins_as_the_new_one() {
 }
 
 #[test]
+fn a_lone_founder_that_was_added_again_joins_a_cluster_with_other_ids() {
+    let mut cluster = three(&[]);
+    cluster.destroy(0);
+    cluster.remove(1, 0);
+    cluster.add(1, 0);
+    start_in_order(&mut cluster, 0);
+    assert!(has(&cluster, 0, "old"));
+}
+
+#[test]
 fn a_member_keeps_the_writes_that_a_forced_start_has_left_out() {
     let mut cluster = three(&[]);
     cluster.stop(0);

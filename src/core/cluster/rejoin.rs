@@ -36,6 +36,8 @@ pub struct Applicant {
     pub founding: Option<Identity>,
     /// Whether the settings let this member join whichever cluster has its peer URL.
     pub joins_any: bool,
+    /// Whether the settings name no other member, so that a new cluster would serve clients at once.
+    pub founds_alone: bool,
     /// Whether its cluster is known to exist, and to have other members. This member then never founds it, even if they all stop.
     pub has_peers: bool,
     /// When this member has last replaced damaged files.
@@ -206,13 +208,15 @@ impl Applicant {
 
     /// Whether an answer comes from the cluster of this member.
     fn recognizes(&self, answer: &Answer) -> bool {
-        let (you, has_run) = match answer.kind {
-            AnswerKind::Members { you, .. } => (you.map(|you| you.id), you.is_some_and(|you| you.has_started)),
+        // Founders with the same token and different lists of members are a mistake in the settings, and must not join each other.
+        let is_no_cofounder = |you: Listed| you.has_started || self.founds_alone || self.loss.is_some();
+        let (you, is_established) = match answer.kind {
+            AnswerKind::Members { you, .. } => (you.map(|you| you.id), you.is_some_and(is_no_cofounder)),
             AnswerKind::NoLog { has_peers } => (None, has_peers),
             AnswerKind::Etcd => (None, false),
         };
         self.could_be(answer.cluster, you)
-            || self.owner.is_none() && (self.joins_any || answer.has_same_token && has_run)
+            || self.owner.is_none() && (self.joins_any || answer.has_same_token && is_established)
     }
 
     /// One equal ID suffices: an only founder may have chosen a random cluster ID, and a replaced member has a new ID.

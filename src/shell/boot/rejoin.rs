@@ -44,6 +44,7 @@ pub(super) async fn decide(
         former_peers,
         founding: founding_identity(config),
         joins_any: config.initial_cluster_state != ClusterState::New && !bootstrap::is_only_member(config),
+        founds_alone: config.initial_cluster.len() == 1,
         has_peers: files.as_ref().is_some_and(|files| files.has_peers),
         repaired_at,
     };

@@ -74,6 +74,7 @@ impl Simulation {
             former_peers: Vec::new(),
             founding: Some(identity),
             joins_any: own.config.initial.is_empty() || self.config.auto_bootstrap,
+            founds_alone: own.config.initial.len() == 1,
             has_peers: loss.is_some() && self.hosts.len() > 1,
             repaired_at: self.rejoin_notes(host).repaired_at,
         }
