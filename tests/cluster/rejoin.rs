@@ -5,6 +5,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ringd_storage::ids::{ClusterId, MemberId};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::rejoin_notes::{Loss, mark_unusable};
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
@@ -385,6 +390,29 @@ fn a_lone_founder_that_was_added_again_joins_a_cluster_with_other_ids() {
     cluster.add(1, 0);
     start_in_order(&mut cluster, 0);
     assert!(has(&cluster, 0, "old"));
+}
+
+#[test]
+fn a_join_continues_after_a_crash_with_the_new_log() {
+    let mut cluster = three(&[]);
+    cluster.destroy(2);
+    cluster.remove(0, 2);
+    cluster.add(0, 2);
+
+    let number = |hex: Option<&str>| u64::from_str_radix(hex.expect("an ID"), 16).expect("a number");
+    let identity = Identity {
+        cluster: ClusterId::new(number(cluster.request(0, "GET", "/v2/members", "").header("x-etcd-cluster-id"))),
+        member: MemberId::new(number(cluster.member_id(0, "").as_deref())),
+    };
+    fs::create_dir_all(path(&cluster, 2, "wal")).expect("a directory");
+    let wal_dir = FsMedium::open(&path(&cluster, 2, "wal")).expect("a directory");
+    mark_unusable(&wal_dir, Loss::Missing).expect("a note");
+    let options = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
+    Wal::create(wal_dir, identity, options).expect("a log");
+
+    start(&mut cluster, 2);
+    let line = cluster.wait_for_log(2, "lacks the log");
+    assert!(!line.contains("has never run") && has(&cluster, 2, "old"), "{line}");
 }
 
 #[test]

@@ -108,9 +108,10 @@ impl Unusable {
         let (wal, snap) = (directory.wal().clone(), directory.snap().clone());
         let read = move || (owner_of_log(&wal), salvage(&wal, &snap).map(|found| found.members).unwrap_or_default());
         let (identity, members) = glommio::executor().spawn_blocking(read).await;
-        let owner = directory.owner().or(identity);
-
         let count = members.iter().count();
+        // A log without members may be the new one of an interrupted join.
+        let owner = directory.owner().or(identity.filter(|_| count > 0));
+
         let others = members.iter().filter(|member| owner.map_or(count > 1, |owner| owner.member != member.id));
         let parse = |urls: &[String]| urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
         let peers: Vec<_> = others.map(|member| (member.id, parse(&member.peer_urls))).collect();
