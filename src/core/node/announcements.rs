@@ -20,6 +20,7 @@ pub(super) struct Announcements {
     peer_urls: Option<OwnProposal>,
     cluster_version: Option<OwnProposal>,
     format_level: Option<OwnProposal>,
+    alignment: Option<OwnProposal>,
     /// An entry without effect. A member that may have lost entries has all acknowledged entries again when this one is applied.
     presence: Option<OwnProposal>,
 }
@@ -40,11 +41,11 @@ impl Announcements {
         if !shared.is_pending(self.format_level)
             && let Some(level) = shared.format_levels.level_to_record(&shared.machine, &shared.replica)
         {
-            self.format_level = if level >= FormatLevel::LEVEL_6 && shared.machine.awaits_alignment() {
-                propose_alignment(shared)
-            } else {
-                Some(shared.propose(Command::raise_format_level(level)))
-            };
+            if level < FormatLevel::LEVEL_6 || !shared.machine.awaits_alignment() {
+                self.format_level = Some(shared.propose(Command::raise_format_level(level)));
+            } else if !shared.is_pending(self.alignment) {
+                self.alignment = propose_alignment(shared);
+            }
         }
 
         let Some(own) = own_record(shared) else { return };

@@ -34,8 +34,11 @@ impl FormatLevel {
     /// Adds the alignment of a cluster that comes from etcd, and another hash for the comparisons of such a cluster.
     #[doc(hidden)]
     pub const LEVEL_6: Self = Self(6);
+    /// Adds terms and numbers to the proposals between members, which can therefore be repeated.
+    #[doc(hidden)]
+    pub const LEVEL_7: Self = Self(7);
     /// The highest level that this version can read.
-    pub const CURRENT: Self = Self::LEVEL_6;
+    pub const CURRENT: Self = Self::LEVEL_7;
 
     #[must_use]
     pub const fn new(number: u32) -> Self {

@@ -501,8 +501,12 @@ fn golden_versions(format_level: FormatLevel, revision: u64) -> Vec<(Vec<u8>, Ve
 }
 
 /// The format levels with long values, each with the versions of its whole states and layers.
-const LEVELS: [(FormatLevel, [u32; 2]); 3] =
-    [(FormatLevel::LEVEL_4, [5, 6]), (FormatLevel::LEVEL_5, [7, 8]), (FormatLevel::LEVEL_6, [9, 10])];
+const LEVELS: [(FormatLevel, [u32; 2]); 4] = [
+    (FormatLevel::LEVEL_4, [5, 6]),
+    (FormatLevel::LEVEL_5, [7, 8]),
+    (FormatLevel::LEVEL_6, [9, 10]),
+    (FormatLevel::LEVEL_7, [11, 12]),
+];
 
 /// A whole state and a layer.
 fn golden_level(level: FormatLevel) -> (MemoryMedium, [String; 2]) {
