@@ -115,6 +115,8 @@ pub enum Notice {
     ValueRestored { version: String, from: MemberId },
     /// A message was rejected that no correct member sends. Reported at a limited rate.
     MessageRefused { from: MemberId, why: MessageRejection },
+    /// This member has dropped forwarded proposals that their members can't repeat. Reported at a limited rate.
+    ProposalsDropped { count: usize },
     /// The node has started a snapshot that ends with this entry.
     SnapshotStarted { index: RaftIndex },
     /// The entry with this index needs the damaged value of `version`, which is the result of [`v3::KeyValue::name`].

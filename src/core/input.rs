@@ -75,6 +75,8 @@ pub enum Input<'a> {
     Sender { client: Bytes },
     /// A client's write. Each write receives one [`ProposalResponse`].
     Propose { token: ClientToken, command: Command<'a> },
+    /// The client of a write or a membership change no longer waits, so it isn't repeated. It still receives its response.
+    Abandon { token: ClientToken },
     /// A client's membership change. Each change receives one [`ProposalResponse`].
     Members { token: ClientToken, change: MemberChange },
     /// A linearizable read. The token is returned in [`Effects::reads_ready`] when the local state is recent enough, or in

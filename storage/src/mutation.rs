@@ -156,12 +156,46 @@ impl RejoinMutation {
     }
 }
 
+/// A defect in the repetition of proposals.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverMutation {
+    /// A leader appends or passes on proposals of other terms.
+    IgnoreTerm,
+    /// A leader appends proposals after a gap, and those that it already has.
+    IgnoreNumbers,
+    /// A member repeats its proposals as soon as it knows a new leader.
+    RepeatAtOnce,
+    /// A member repeats proposals whose effects a snapshot may contain.
+    RepeatAfterSnapshot,
+    /// A member repeats no proposal in a later term.
+    RepeatNothing,
+}
+
+#[doc(hidden)]
+impl FailoverMutation {
+    pub const ALL: [Self; 5] =
+        [Self::IgnoreTerm, Self::IgnoreNumbers, Self::RepeatAtOnce, Self::RepeatAfterSnapshot, Self::RepeatNothing];
+
+    /// Like [`turn_on`].
+    pub fn turn_on(mutation: Option<Self>) {
+        FAILOVER_ON.set(mutation);
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        CAN_BREAK && FAILOVER_ON.get() == Some(self)
+    }
+}
+
 /// Whether defects can be turned on in this build.
 pub const CAN_BREAK: bool = cfg!(debug_assertions);
 
 thread_local! {
     static ON: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
     static REJOIN_ON: std::cell::Cell<Option<RejoinMutation>> = const { std::cell::Cell::new(None) };
+    static FAILOVER_ON: std::cell::Cell<Option<FailoverMutation>> = const { std::cell::Cell::new(None) };
     static PROGRESS_ON: std::cell::Cell<Option<ProgressMutation>> = const { std::cell::Cell::new(None) };
 }
 

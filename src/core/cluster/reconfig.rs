@@ -1,7 +1,7 @@
 //! Membership changes: the queue of clients' requests, automatic promotions of learners, and the shutdown of a removed member.
 //!
 //! Invariants:
-//! 1. This member proposes a client's change only after the previous one was applied or has timed out, or the term has changed.
+//! 1. This member proposes a client's change only after the previous one was applied, has failed, or may be lost with a leader.
 //!    raft silently drops a change while another one is not applied.
 //! 2. Each client receives one answer: from this module if the change is rejected or waits too long, otherwise when the change
 //!    is applied or the proposal times out.
@@ -17,9 +17,9 @@ use super::removal_reports::RemovalReports;
 use crate::effects::Notice;
 use crate::etcd::change::translate_change;
 use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
-use crate::raft::entries::{ChangeAction, proposed_change};
+use crate::raft::entries::{ChangeAction, Entry, EntryType, proposed_change, set_change};
 use crate::raft::proposals::Proposals;
-use crate::raft::replica::{NotProposed, Replica};
+use crate::raft::replica::Replica;
 
 /// Maximum number of waiting changes. Further requests fail immediately.
 const WAITING_MAX: usize = 64;
@@ -40,7 +40,7 @@ struct QueuedChange {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     id: ProposalId,
-    /// The change may be lost if the term has changed.
+    /// Below format level 7, the change may be lost if the term has changed.
     term: Term,
     tick: u64,
 }
@@ -92,9 +92,9 @@ impl Reconfig {
         tick: u64,
         responses: &mut Vec<ProposalResponse>,
     ) {
-        if self.in_flight.is_some_and(|change| change.term != replica.term()) {
-            self.in_flight = None;
-        }
+        self.in_flight.take_if(|change| {
+            if proposals.is_numbered() { !proposals.is_awaited(change.id) } else { change.term != replica.term() }
+        });
 
         while self.in_flight.is_none() && replica.leader() != MemberId::default() && !replica.change_is_pending() {
             let Some(QueuedChange { token, change, .. }) = self.waiting.pop_front() else { return };
@@ -114,10 +114,18 @@ impl Reconfig {
 
             // Only a trial queues updates, and etcd's format remains valid after the takeover.
             let proposal = proposals.reserve(token, tick);
-            let proposed = if proposals.etcd_version().is_some() || matches!(change, MemberChange::Update { .. }) {
-                replica.propose_etcd_change(translate_change(&change, members, proposal))
+            let mut entry = Entry { entry_type: EntryType::EntryConfChange, ..Entry::default() };
+            if proposals.etcd_version().is_some() || matches!(change, MemberChange::Update { .. }) {
+                entry.data = translate_change(&change, members, proposal).into();
             } else {
-                propose(replica, &change, learners_max, proposal)
+                encode(&mut entry, replica, &change, learners_max, proposal);
+            }
+
+            let proposed = if proposals.is_numbered() {
+                proposals.add_change(proposal, entry);
+                Ok(())
+            } else {
+                replica.propose_entries(vec![entry])
             };
             if proposed.is_ok() {
                 debug_assert!(self.in_flight.is_none(), "invariant 1: one change at a time");
@@ -149,12 +157,7 @@ impl Reconfig {
     }
 }
 
-fn propose(
-    replica: &mut Replica,
-    change: &MemberChange,
-    learners_max: u64,
-    proposal: ProposalId,
-) -> Result<(), NotProposed> {
+fn encode(entry: &mut Entry, replica: &Replica, change: &MemberChange, learners_max: u64, proposal: ProposalId) {
     let (id, action, record) = match change {
         // A second member joins as a voter, so the cluster has no quorum until that member has started. etcd does the
         // same (conformance case `zz_disposable`). In larger clusters a new member starts as a learner.
@@ -173,7 +176,8 @@ fn propose(
     let (mut context, mut waiter) = (Vec::new(), Vec::new());
     record.inspect(|record| codec::encode_into(record, &mut context));
     codec::encode_into(&proposal, &mut waiter);
-    replica.propose_change(waiter, proposed_change(id, action, context))
+    entry.context = waiter.into();
+    set_change(entry, proposed_change(id, action, context));
 }
 
 /// Checks that a member to be promoted is a learner and, if this node is the leader, that the learner has caught up. The leader

@@ -28,6 +28,7 @@ use ringd_storage::log::record::Record;
 use ringd_storage::log::wal::{AppendError, SyncTicket, Wal};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 
+pub use self::compat::{EntrySpace, ForwardedProposals};
 pub use self::file_job::{FileJob, FileJobResult};
 #[doc(hidden)]
 pub use self::filling::FillSchedule;
@@ -42,12 +43,14 @@ use crate::input::Input;
 use crate::raft::entries::{Append, ReadyNumber};
 use crate::raft::message::{PeerMessage, is_forwarded_proposal, room_for};
 use crate::raft::replica::followers::FollowerPosition;
+use crate::raft::replica::intake::LogRoom;
 use crate::step::Step;
 use crate::v2::Store;
 
 #[doc(hidden)]
 pub use crate::compat::WriteRefusal;
 
+mod compat;
 mod file_job;
 mod filling;
 mod jobs;
@@ -61,9 +64,6 @@ const FRAME_BYTES_MAX: u64 = 4 << 20;
 const WRITE_OVERHEAD_BYTES: u64 = 256;
 /// A state that was too large for the disk has to shrink to this percentage of the limit before it may grow again.
 const CLEAR_PERCENT: u64 = 95;
-/// Maximum number of waiting messages in [`ForwardedProposals`], which limits their memory. A message has up to about one MiB,
-/// or a single larger proposal.
-const FORWARDED_MAX: usize = 64;
 
 /// Whether a client's write can be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -511,8 +511,30 @@ impl<M: Medium> LogManager<M> {
         false
     }
 
+    /// Whether a message from another member may be passed to the node. Entries without space are dropped, because the leader sends
+    /// them again. Proposals wait in the node.
+    #[doc(hidden)]
+    pub fn admit_message(&mut self, message: &PeerMessage) -> bool {
+        let bytes = if is_forwarded_proposal(message) { 0 } else { room_for(message) };
+        bytes == 0 || self.admit_entries(bytes, false)
+    }
+
+    /// The space that the next turn has for forwarded and repeated proposals.
+    pub(crate) fn room_for_proposals(&self) -> LogRoom {
+        let reserved = self.requests.admitted_bytes + self.requests.peer_bytes + self.reserve_bytes();
+        let free = if self.shortage.lacks_mirror_space { 0 } else { self.room_bytes().saturating_sub(reserved) };
+        // A member with larger segments may have accepted a write that no segment of this member can hold.
+        let in_new_segment = self.wal.frame_limit_bytes().saturating_sub(self.reserve_bytes());
+        LogRoom { free, entry_max: if self.shortage.is_log_full { free } else { in_new_segment } }
+    }
+
     /// Records a request that has to wait for space, so that [`Self::end_turn`] reports when there is enough.
-    fn await_room(&mut self, bytes: u64) {
+    pub(crate) fn await_room(&mut self, bytes: u64) {
+        // Space in the log wouldn't help.
+        if self.shortage.lacks_mirror_space {
+            return;
+        }
+
         let awaited = &mut self.requests.awaited_bytes;
         *awaited = if *awaited == 0 { bytes } else { bytes.min(*awaited) };
         self.requests.is_spare_urgent = true;
@@ -1023,62 +1045,5 @@ impl<M: Medium> LogManager<M> {
     #[doc(hidden)]
     pub fn take_plan_notices(&mut self) -> Vec<PlanNotice> {
         std::mem::take(&mut self.plan_notices)
-    }
-}
-
-/// The space for entries from other members.
-pub struct EntrySpace<'a, M: Medium> {
-    pub log: &'a mut LogManager<M>,
-    /// Rejects all entries. The server never sets it, because entries leave the memory when they are in the WAL.
-    pub memory_is_full: bool,
-}
-
-impl<'a, M: Medium> EntrySpace<'a, M> {
-    pub const fn new(log: &'a mut LogManager<M>) -> Self {
-        Self { log, memory_is_full: false }
-    }
-
-    fn admit(&mut self, bytes: u64, beside_own: bool) -> bool {
-        !self.memory_is_full && self.log.admit_entries(bytes, beside_own)
-    }
-}
-
-/// Messages with forwarded proposals from other members that wait for space in the log.
-///
-/// If there is no space for entries from the leader, the message is dropped, and the leader sends the entries again. Proposals
-/// are never sent again, and their clients would have to wait for a timeout. Therefore they wait, but only while there may be
-/// space soon. They are proposed in the order of their arrival.
-#[derive(Debug, Default)]
-pub struct ForwardedProposals {
-    waiting: VecDeque<PeerMessage>,
-}
-
-impl ForwardedProposals {
-    /// Whether no messages wait.
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    /// Processes a message from another member. Returns the message if it can be passed to the node now.
-    pub fn arrived(&mut self, message: PeerMessage, space: &mut EntrySpace<'_, impl Medium>) -> Option<PeerMessage> {
-        let (bytes, is_forwarded) = (room_for(&message), is_forwarded_proposal(&message));
-        let is_next = !is_forwarded || self.waiting.is_empty();
-        if bytes == 0 || is_next && space.admit(bytes, is_forwarded) {
-            return Some(message);
-        }
-        // A member with larger segments may have accepted a write that no segment of this member can hold.
-        let can_fit = bytes + space.log.reserve_bytes() <= space.log.wal.frame_limit_bytes();
-        if is_forwarded && can_fit && self.waiting.len() < FORWARDED_MAX && !space.log.shortage.is_log_full {
-            self.waiting.push_back(message);
-        }
-        None
-    }
-
-    /// The next waiting message, if there is space for it. Called before each turn until it returns `None`.
-    pub fn next(&mut self, space: &mut EntrySpace<'_, impl Medium>) -> Option<PeerMessage> {
-        if space.log.shortage.is_log_full {
-            self.waiting.clear();
-        }
-        self.waiting.pop_front_if(|message| space.admit(room_for(message), true))
     }
 }

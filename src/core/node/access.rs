@@ -273,8 +273,7 @@ impl Node {
         (self.shared.machine.proposals.settled(), self.shared.machine.proposals.next_seq())
     }
 
-    /// The space in the log that own and forwarded proposals need while they wait for a leader. If this node becomes the
-    /// leader, it appends all of them in one turn.
+    /// The space in the log that own and forwarded proposals need while they wait.
     pub fn queued_bytes(&self) -> u64 {
         self.shared.machine.proposals.queued_bytes() + self.shared.replica.handed_over_bytes()
     }

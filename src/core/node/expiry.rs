@@ -55,8 +55,7 @@ impl Expiry {
 
     /// Whether this member may decide that keys and leases have expired.
     pub(super) fn is_permitted(&self, shared: &Shared, stage: Stage) -> bool {
-        let replica = &shared.replica;
-        self.has_disk_space && replica.is_leader() && !replica.is_transferring() && stage != Stage::Differs
+        self.has_disk_space && shared.replica.is_leader() && shared.may_propose() && stage != Stage::Differs
     }
 
     /// Reports that an entry has expired keys.

@@ -7,6 +7,7 @@
 //! 3. At most one entry with which this leader ends leases or records their remaining time is in the log and not
 //!    applied.
 
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -119,14 +120,6 @@ impl Leases {
         confirmed
     }
 
-    /// Proposes renewals again that were lost with a leader or a connection. Other writes must not be repeated.
-    pub(super) fn repeat_renewals(shared: &mut Shared) {
-        let leader = shared.may_propose().then(|| (shared.replica.leader(), shared.replica.term()));
-        // Long enough for a slow quorum, and several times shorter than the timeout of a request.
-        let patience = 2 * shared.election_ticks();
-        shared.machine.proposals.repeat_renewals(leader, shared.now, shared.tick, patience);
-    }
-
     /// Informs the key space when this node starts or ceases to manage the leases.
     fn update_term(&mut self, shared: &mut Shared) {
         let term = (shared.replica.is_leader() && shared.has_applied_in_term()).then(|| shared.replica.term());
@@ -152,9 +145,9 @@ impl Leases {
         has_ended
     }
 
-    /// Reports that raft has refused the proposals from this sequence number on. An earlier one may still be applied.
-    pub(super) fn refused_from(&mut self, shared: &mut Shared, seq: u64) {
-        if self.awaited.take_if(|id| id.seq >= seq).is_some() {
+    /// Reports that the proposals with these sequence numbers will never be applied.
+    pub(super) fn refused(&mut self, shared: &mut Shared, seqs: &impl RangeBounds<u64>) {
+        if self.awaited.take_if(|id| seqs.contains(&id.seq)).is_some() {
             shared.machine.mvcc.leases_decided();
         }
     }

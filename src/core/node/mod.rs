@@ -12,7 +12,8 @@
 //!    a random order.
 //! 2. A write is answered after it was applied, and an entry is applied after it is durable on a quorum that includes this
 //!    member.
-//! 3. The proposals that wait at the start of a turn are part of one raft message, and therefore of one append.
+//! 3. Unless they follow repeated ones, the proposals that wait at the start of a turn are part of one raft message, and
+//!    therefore of one append.
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::log::format::SnapshotMarker;
@@ -212,6 +213,7 @@ impl Node {
 
             Input::Sender { client } => self.set_sender(client),
             Input::Propose { token, command } => self.propose(token, command),
+            Input::Abandon { token } => shared.machine.proposals.abandon(token, shared.tick),
             Input::Members { token, change } => self.change_members(token, change),
             Input::LinearRead { token } => self.reads.push(token, shared.tick),
 
@@ -326,11 +328,14 @@ impl Node {
         let context = self.round_context();
         self.comparison.advance(&mut self.shared, context, effects);
 
+        // The decisions below depend on the proposals of other members.
+        self.shared.replica.advance_intake();
+
         // The requests of this node itself.
         let takes_over_soon = self.takes_over_soon();
         self.announcements.propose(&mut self.shared, &self.start, self.trial.stage(), takes_over_soon);
         self.start.begin_read(&self.shared, &mut self.reads);
-        Leases::repeat_renewals(&mut self.shared);
+        self.prepare_repetitions();
         self.propose_expiry_if_due();
 
         self.run_raft(effects)?;
@@ -515,6 +520,9 @@ impl Node {
         if let Some((from, why)) = self.shared.replica.take_rejected() {
             effects.notices.push(Notice::MessageRefused { from, why });
         }
+        if let Some(count) = self.shared.replica.take_dropped() {
+            effects.notices.push(Notice::ProposalsDropped { count });
+        }
         if !self.start.is_published() && self.may_publish() {
             self.start.publish(effects);
         }
@@ -567,13 +575,14 @@ impl Node {
         self.snapshots.start(kind, machine, replica, effects);
     }
 
-    /// Whether [`Node::poll_effects`] has work without further inputs: entries to apply, or memory to free. The caller should let other
-    /// tasks run in between.
+    /// Whether [`Node::poll_effects`] has work without further inputs: entries to apply, proposals to repeat, or memory to free. The
+    /// caller should let other tasks run in between.
     #[must_use]
     pub fn has_more_to_do(&self) -> bool {
         let machine = &self.shared.machine;
         let can_apply = !machine.needs_values() && self.may_apply();
         can_apply && (machine.is_unfinished() || self.shared.replica.has_deferred())
+            || machine.proposals.is_repeating() && self.shared.may_propose()
             || self.comparison.has_more_to_do()
             || machine.store.has_removed()
             || machine.mvcc.has_compacted()

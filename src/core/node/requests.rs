@@ -48,7 +48,7 @@ impl Node {
 
         let queue = &shared.machine.proposals;
         let is_long = queue.queued() >= QUEUED_MAX || queue.queued_bytes() >= shared.config.queued_bytes;
-        if is_long && !shared.may_propose() {
+        if is_long && !shared.leader_accepts() {
             return self.reject(token, ProposalFailure::NotProposed);
         }
 
@@ -92,17 +92,45 @@ impl Node {
         self.early_effects.answers.push(ProposalResponse::failed(token, failure));
     }
 
-    /// Passes the queued proposals to raft.
-    pub(super) fn flush_proposals(&mut self, effects: &mut Effects) {
-        if !self.shared.machine.proposals.has_queued() || !self.shared.may_propose() {
-            return;
+    /// Lets the proposals be repeated that may be lost with a leader or a connection, as far as the format level permits that.
+    pub(super) fn prepare_repetitions(&mut self) {
+        let shared = &mut self.shared;
+        if shared.machine.format_level >= FormatLevel::LEVEL_7 {
+            return shared.machine.proposals.begin_numbering();
         }
 
+        let leader = shared.may_propose().then(|| (shared.replica.leader(), shared.replica.term()));
+        // Long enough for a slow quorum, and several times shorter than the timeout of a request.
+        let patience = 2 * shared.election_ticks();
+        shared.machine.proposals.repeat_renewals(leader, shared.now, shared.tick, patience);
+    }
+
+    /// Passes the queued and the repeated proposals to raft.
+    pub(super) fn flush_proposals(&mut self, effects: &mut Effects) {
+        let shared = &mut self.shared;
+        for reply in shared.replica.take_replies() {
+            if let Some(refused) = shared.machine.proposals.take_reply(reply, &mut effects.answers) {
+                self.leases.refused(shared, &refused);
+            }
+        }
+
+        if !shared.may_propose() {
+            return;
+        }
+        if shared.machine.proposals.is_numbered() {
+            shared.machine.proposals.send(&mut shared.replica, shared.tick, &mut effects.answers);
+        } else if shared.machine.proposals.has_queued() {
+            self.propose_once(effects);
+        }
+    }
+
+    /// Passes the queued proposals to raft without numbers.
+    fn propose_once(&mut self, effects: &mut Effects) {
         let from = self.shared.machine.proposals.queued_from();
         if self.shared.replica.propose(self.shared.machine.proposals.take_queued()).is_err() {
             let mut rejected = Vec::new();
             self.shared.machine.proposals.reject_from(from, &mut rejected);
-            self.leases.refused_from(&mut self.shared, from);
+            self.leases.refused(&mut self.shared, &(from..));
             let responses =
                 rejected.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
             effects.answers.extend(responses);
@@ -180,7 +208,10 @@ impl Node {
 
     /// Whether requests wait that raft can take now.
     pub(super) fn has_requests_for_raft(&self) -> bool {
-        if self.shared.machine.proposals.has_queued() {
+        if self.shared.replica.has_replies() {
+            return true;
+        }
+        if self.shared.machine.proposals.has_new() {
             return self.shared.may_propose();
         }
         let has_reads = self.leases.renewals.wait_for_a_round() || self.reads.wait_for_a_round();

@@ -81,8 +81,13 @@ impl Shared {
     }
 
     /// Whether there is a leader that accepts proposals. This isn't the case during a leadership transfer.
-    pub(super) fn may_propose(&self) -> bool {
+    pub(super) fn leader_accepts(&self) -> bool {
         self.has_leader() && !self.replica.is_transferring()
+    }
+
+    /// Whether new proposals leave the queue in this turn. After an election, they wait until the earlier ones can be repeated.
+    pub(super) fn may_propose(&self) -> bool {
+        self.leader_accepts() && self.machine.proposals.may_send_in(self.replica.term(), self.machine.applied_term)
     }
 
     /// Queues a proposal of this node itself.

@@ -66,6 +66,7 @@ impl<M: Medium> MemberCore<'_, M> {
         node.snapshots.resources.is_merging = log.is_merging();
         node.snapshots.resources.is_deferred = log.defers_snapshot();
         node.takeover.is_disk_full = log.is_full();
+        node.shared.replica.set_log_room(log.room_for_proposals());
         node.poll_effects(*now, effects);
 
         // The only voter keeps running, because its memory has the only complete copy of the data.
@@ -105,7 +106,11 @@ impl<M: Medium> MemberCore<'_, M> {
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
-        let has_changed = log.end_turn(node.queued_bytes(), node.state_bytes(), node.applied());
+        if let Some(bytes) = node.shared.replica.awaited_room() {
+            log.await_room(bytes);
+        }
+        let has_changed =
+            log.end_turn(node.shared.machine.proposals.queued_bytes(), node.state_bytes(), node.applied());
         log.limit_wait(node.shared.tick, node.config().request_timeout_ticks) || has_changed
     }
 

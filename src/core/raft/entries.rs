@@ -200,7 +200,7 @@ pub fn change_entry(index: RaftIndex, term: Term, member: MemberId, action: Chan
 }
 
 /// Replaces the membership change in an entry.
-pub(super) fn set_change(entry: &mut Entry, change: ProposedChange) {
+pub(crate) fn set_change(entry: &mut Entry, change: ProposedChange) {
     entry.data = change.0.write_to_bytes().expect("a conf change always encodes").into();
 }
 

@@ -25,7 +25,7 @@ pub(super) const INDEX_MAX: u64 = 1 << 60;
 /// faulty member would need years of messages to exhaust all terms.
 pub(super) const TERM_LEAP_MAX: u64 = 1 << 24;
 /// Minimum number of ticks between two logged rejections.
-const LOG_EVERY_TICKS: u64 = 100;
+pub(super) const LOG_EVERY_TICKS: u64 = 100;
 
 /// The reason why a message is not passed to raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +83,7 @@ pub fn room_for(message: &PeerMessage) -> u64 {
     }
 }
 
-/// Whether a message contains proposals. Such a message may get lost, but must never be delivered twice.
+/// Whether a message contains proposals. Such a message may get lost. Below format level 7, it must never be delivered twice.
 #[must_use]
 pub fn is_forwarded_proposal(message: &PeerMessage) -> bool {
     message.get_msg_type() == MessageType::MsgPropose
@@ -170,7 +170,7 @@ pub fn cut(mut message: PeerMessage, limit: u64, out: &mut Vec<PeerMessage>) {
     out.push(part_of(&mut message, part));
 }
 
-/// Creates a part with these entries, and advances the log position of `message` to their end. Proposals have no position.
+/// Creates a part with these entries, and advances the log position of `message` to their end. For proposals, that is a number or zero.
 fn part_of(message: &mut PeerMessage, entries: Vec<Entry>) -> PeerMessage {
     let last = entries.last().map(|entry| (entry.index, entry.term));
     let mut part = message.clone();

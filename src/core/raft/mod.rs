@@ -5,6 +5,7 @@
 
 pub mod entries;
 pub mod message;
+mod numbering;
 pub mod proposals;
 pub mod raft_log;
 pub mod reads;

@@ -6,7 +6,8 @@
 //! 2. Sequence numbers are unique across restarts, unless the clock is set back. They start with the current time in
 //!    nanoseconds, and no node makes a billion proposals per second.
 //! 3. Each client receives exactly one answer.
-//! 4. Only lease renewals are proposed repeatedly. Other writes could take effect twice.
+//! 4. Below format level 7, only lease renewals are proposed repeatedly, because other writes could take effect twice. From that
+//!    level on, all proposals are (`proposals/pending.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,11 +18,17 @@ use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
 
+use self::pending::Pending;
+#[doc(hidden)]
+pub use self::repetition::REFUSED_BY_LEADER;
 use super::entries::ENTRY_ROOM_BYTES;
 use crate::etcd::encode::encode_proposal;
 use crate::event::ClientToken;
 use crate::v2::growth_max;
 use crate::v3;
+
+mod pending;
+mod repetition;
 
 /// Maximum number of renewals that one turn repeats. No space in the log was reserved for them.
 const REPEATED_AT_ONCE: usize = 1000;
@@ -74,7 +81,12 @@ pub struct Proposals {
     copied_bytes: u64,
     queued_bytes: u64,
     queued_from_seq: u64,
-    /// Lease renewals, ordered by their last attempt.
+    /// Whether proposals move from `queued` to `pending`.
+    is_numbered: bool,
+    pending: Pending,
+    /// The clients that have stopped waiting, each with the tick.
+    abandoned: VecDeque<(ClientToken, u64)>,
+    /// Lease renewals without numbers, ordered by their last attempt.
     renewals: VecDeque<RepeatableRenewal>,
     /// The leader that receives proposals, and its term.
     leader: Option<(MemberId, Term)>,
@@ -102,6 +114,9 @@ impl Proposals {
             copied_bytes: 0,
             queued_bytes: 0,
             queued_from_seq: start.get(),
+            is_numbered: false,
+            pending: Pending::new(start.get()),
+            abandoned: VecDeque::new(),
             renewals: VecDeque::new(),
             leader: None,
             leader_changes: 0,
@@ -165,11 +180,7 @@ impl Proposals {
             _ => 0,
         };
         let growth = growth + std::mem::take(&mut self.copied_bytes);
-        let is_renewal = token.is_some()
-            && matches!(
-                command,
-                Command::V3(Write::LeaseRenew { .. }) | Command::V3By { write: Write::LeaseRenew { .. }, .. }
-            );
+        let is_renewal = !self.is_numbered && token.is_some() && is_renewal(&command);
         let client = std::mem::take(&mut self.client);
         let renewing_client = is_renewal.then(|| client.clone());
         self.push(&Proposal { id, at, command }, client);
@@ -315,46 +326,53 @@ impl Proposals {
 
     /// Reports that a proposal was applied. Returns the client that waits for it, if there is one.
     pub fn applied(&mut self, id: ProposalId) -> Option<ClientToken> {
-        if id.origin != self.origin || id.seq < self.first_seq {
-            return None;
+        if self.is_numbered && self.is_own(id) {
+            self.pending.applied(self.number_of(id.seq));
         }
-        let offset = usize::try_from(id.seq - self.first_seq).ok()?;
+        if id.origin == self.origin { self.take_waiter(id.seq).map(|waiter| waiter.token) } else { None }
+    }
+
+    #[inline]
+    fn take_waiter(&mut self, seq: u64) -> Option<WaitingClient> {
+        let offset = usize::try_from(seq.checked_sub(self.first_seq)?).ok()?;
         let waiter = self.window.get_mut(offset)?.take();
         self.trim();
         let waiter = waiter?;
         self.outstanding -= 1;
         self.bytes -= u64::from(waiter.bytes);
-        Some(waiter.token)
+        Some(waiter)
     }
 
-    /// Stops waiting for proposals from before `tick`, and adds their clients to `expired`. If their proposals are still
-    /// queued, these are removed, because the clients may have repeated them at other members.
+    /// The waiting clients with their sequence numbers, in order.
+    fn waiters(&self) -> impl Iterator<Item = (u64, &WaitingClient)> {
+        (self.first_seq..).zip(&self.window).filter_map(|(seq, waiter)| Some((seq, waiter.as_ref()?)))
+    }
+
+    /// Stops waiting for proposals from before `tick`, and adds their clients to `expired`. Their proposals aren't sent anymore,
+    /// because the clients may have repeated them at other members.
     pub fn expire(&mut self, tick: u64, expired: &mut Vec<ClientToken>) {
-        let mut unsent = BTreeSet::new();
-        for (element, seq) in self.window.iter_mut().zip(self.first_seq..) {
-            match element {
-                Some(waiter) if waiter.since_tick < tick => {
-                    expired.push(waiter.token);
-                    self.outstanding -= 1;
-                    self.bytes -= u64::from(waiter.bytes);
-                    *element = None;
-                    if seq >= self.queued_from_seq {
-                        unsent.insert(seq);
-                    }
-                }
-                Some(_) => break,
-                None => {}
-            }
+        let seqs = self.waiters().take_while(|(_, waiter)| waiter.since_tick < tick).map(|(seq, _)| seq).collect();
+        expired.append(&mut self.give_up(&seqs));
+        while self.abandoned.pop_front_if(|(_, since)| *since < tick).is_some() {}
+        self.trim();
+    }
+
+    /// Removes the proposals with these sequence numbers, and returns their clients.
+    fn give_up(&mut self, seqs: &BTreeSet<u64>) -> Vec<ClientToken> {
+        if seqs.is_empty() {
+            return Vec::new();
         }
 
-        if !unsent.is_empty() {
-            let is_unsent =
-                |data: &[u8]| Proposal::decode(data).is_ok_and(|proposal| unsent.contains(&proposal.id.seq));
-            for (data, client) in self.queued.extract_if(.., |(data, _)| is_unsent(data)) {
-                self.queued_bytes -= (data.len() + client.len()) as u64 + ENTRY_ROOM_BYTES;
-            }
+        let is_listed = |data: &[u8]| Proposal::decode_head(data).is_ok_and(|(id, _)| seqs.contains(&id.seq));
+        for (data, client) in self.queued.extract_if(.., |(data, _)| is_listed(data)) {
+            self.queued_bytes -= (data.len() + client.len()) as u64 + ENTRY_ROOM_BYTES;
         }
-        self.trim();
+
+        let mut pending = std::mem::take(&mut self.pending.all);
+        pending.retain(|proposal| !seqs.contains(&self.seq_of(proposal.number)));
+        self.pending.all = pending;
+
+        seqs.iter().filter_map(|seq| self.take_waiter(*seq)).map(|waiter| waiter.token).collect()
     }
 
     /// Removes elements without a client from the start of the window.
@@ -376,6 +394,10 @@ impl Proposals {
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
+}
+
+const fn is_renewal(command: &Command<'_>) -> bool {
+    matches!(command, Command::V3(Write::LeaseRenew { .. }) | Command::V3By { write: Write::LeaseRenew { .. }, .. })
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub(crate) mod backlog;
 mod blocked;
 pub(crate) mod followers;
 pub mod handover;
+pub(crate) mod intake;
 mod transfers;
 mod validation;
 
@@ -50,11 +51,6 @@ const COMMITTED_BYTES_PER_READY_MAX: u64 = 1 << 20;
 /// Maximum size of uncommitted entries. A leader without a quorum rejects further proposals, so that they don't fill the
 /// memory.
 const UNCOMMITTED_BYTES_MAX: u64 = 256 << 20;
-/// Maximum number of messages in [`Replica::postponed`].
-const POSTPONED_MAX: usize = 64;
-/// Maximum number of messages in [`Replica::transfer_proposals`]. A message has up to about one MiB, or a single larger
-/// proposal.
-const TRANSFER_PROPOSALS_MAX: usize = 64;
 
 /// The range of random election timeouts, as a percentage of the configured timeout of T ticks. Elections start after T + 1
 /// ticks at the earliest, and after T + 40 % at the latest.
@@ -152,11 +148,7 @@ pub struct Replica {
     /// The last entry that raft-rs has released for applying. It is committed, and durable here.
     released: u64,
     failed_reads: Option<backlog::FailedReads>,
-    /// On the leader: membership changes, and proposals from members that the leader doesn't know yet, that arrived while
-    /// another membership change was not applied yet.
-    postponed: VecDeque<PeerMessage>,
-    /// Proposals from other members that arrived during a leadership transfer and are meant for the next leader.
-    transfer_proposals: VecDeque<PeerMessage>,
+    intake: intake::Intake,
     /// The tick of the last attempt to transfer the leadership.
     transfer_tick: Option<u64>,
     /// Whether a membership change was applied and the log on disk doesn't show yet that it is committed.
@@ -232,8 +224,7 @@ impl Replica {
             queued: start.applied.get(),
             released: start.applied.get(),
             failed_reads: None,
-            postponed: VecDeque::new(),
-            transfer_proposals: VecDeque::new(),
+            intake: intake::Intake::default(),
             transfer_tick: None,
             conf_change_unwritten: false,
             vote_floor: None,
@@ -403,25 +394,9 @@ impl Replica {
         }
 
         match message.get_msg_type() {
-            MessageType::MsgPropose if self.defers_proposals() => {
-                if self.transfer_proposals.len() < TRANSFER_PROPOSALS_MAX {
-                    self.transfer_proposals.push_back(message);
-                }
-                return;
-            }
-            // The sender regards this node as the leader. Forwarding the message could lead to an endless loop, so the client's
-            // request times out instead.
-            MessageType::MsgPropose | MessageType::MsgReadIndex if !self.is_leader() => return,
-            MessageType::MsgPropose
-                if self.change_is_pending() && (changes_members(&message) || !self.knows(message.from)) =>
-            {
-                // raft-rs would replace a second membership change by an empty entry, and its client would receive no answer.
-                if self.postponed.len() < POSTPONED_MAX {
-                    self.postponed.push_back(message);
-                }
-                return;
-            }
-            MessageType::MsgPropose => self.reject_early_promotions(&mut message),
+            MessageType::MsgPropose => return self.receive_proposals(message),
+            // The sender regards this node as the leader. Forwarding the message could lead to an endless loop.
+            MessageType::MsgReadIndex if !self.is_leader() => return,
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
             MessageType::MsgHeartbeatResponse => self.respond_to_snapshot_request(&message),
             MessageType::MsgSnapshot if ProgressMutation::DiscardSnapshot.is_on() => return,
@@ -548,11 +523,13 @@ impl Replica {
     /// # Errors
     /// [`NotProposed`] if there is no leader or it accepts no more proposals. In this case, none of the entries was proposed.
     pub fn propose(&mut self, entries: impl Iterator<Item = (bytes::Bytes, bytes::Bytes)>) -> Result<(), NotProposed> {
-        let mut message = PeerMessage::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.raw.raft.id;
-        message.set_entries(entries.map(|(data, context)| Entry { data, context, ..Entry::default() }).collect());
-        self.raw.raft.step(message).map_err(|_| NotProposed)
+        self.propose_entries(entries.map(|(data, context)| Entry { data, context, ..Entry::default() }).collect())
+    }
+
+    /// Like [`Self::propose`], for entries of any type.
+    pub(crate) fn propose_entries(&mut self, entries: Vec<Entry>) -> Result<(), NotProposed> {
+        let (msg_type, from, entries) = (MessageType::MsgPropose, self.raw.raft.id, entries.into());
+        self.raw.raft.step(PeerMessage { msg_type, from, entries, ..PeerMessage::default() }).map_err(|_| NotProposed)
     }
 
     /// Proposes a membership change. `waiter` becomes the context of the log entry.
@@ -561,13 +538,6 @@ impl Replica {
     /// [`NotProposed`] if there is no leader or it accepts no more proposals.
     pub fn propose_change(&mut self, waiter: Vec<u8>, change: ProposedChange) -> Result<(), NotProposed> {
         self.raw.propose_conf_change(waiter, change.0).map_err(|_| NotProposed)
-    }
-
-    /// Like [`Self::propose_change`], for the data of a wrapped entry of etcd.
-    pub(crate) fn propose_etcd_change(&mut self, data: Vec<u8>) -> Result<(), NotProposed> {
-        let entry = Entry { entry_type: EntryType::EntryConfChange, data: data.into(), ..Entry::default() };
-        let (msg_type, from, entries) = (MessageType::MsgPropose, self.raw.raft.id, vec![entry].into());
-        self.raw.raft.step(PeerMessage { msg_type, from, entries, ..PeerMessage::default() }).map_err(|_| NotProposed)
     }
 
     /// Whether this node is the leader and its log may contain a membership change that is not applied yet. raft-rs
@@ -639,8 +609,7 @@ impl Replica {
         mut apply: impl FnMut(&mut Self, Entry, &mut Effects) -> Result<bool, String>,
     ) -> Result<ReadStates, String> {
         let mut read_states = ReadStates::new();
-        self.step_postponed();
-        self.forward_transfer_proposals();
+        self.advance_intake();
         if may_apply && self.has_deferred() {
             may_apply = self.apply_deferred(effects, &mut apply)?;
         }
@@ -693,6 +662,8 @@ impl Replica {
 
             if may_apply && self.has_deferred() {
                 may_apply = self.apply_deferred(effects, &mut apply)?;
+                // Proposals may have waited for one of these entries.
+                self.advance_intake();
             }
         }
 
@@ -746,19 +717,6 @@ impl Replica {
         let install = Install { index: RaftIndex::new(meta.index), term: Term::new(meta.term) };
         self.installing = Some(install);
         install
-    }
-
-    fn step_postponed(&mut self) {
-        while !self.postponed.is_empty() {
-            if !self.is_leader() {
-                self.postponed.clear();
-            } else if self.change_is_pending() {
-                return;
-            } else if let Some(mut message) = self.postponed.pop_front().filter(|message| self.knows(message.from)) {
-                self.reject_early_promotions(&mut message);
-                let _ = self.raw.step(message);
-            }
-        }
     }
 
     /// Applies a membership change to raft's configuration.
@@ -919,8 +877,8 @@ impl Replica {
     /// Replaces promotions of learners that have not caught up, because the quorum would have to wait for such a member. Only
     /// the leader knows the progress, and another member has proposed the promotion. The replacement keeps the member a
     /// learner, and tells the client that the promotion was rejected.
-    fn reject_early_promotions(&self, message: &mut PeerMessage) {
-        let changes = message.entries.iter_mut().filter(|entry| entry.get_entry_type() == EntryType::EntryConfChange);
+    fn reject_early_promotions(&self, entries: &mut [Entry]) {
+        let changes = entries.iter_mut().filter(|entry| entry.get_entry_type() == EntryType::EntryConfChange);
         for entry in changes {
             if let Ok(change) = ConfChangeEntry::decode(entry)
                 && change.action == ChangeAction::Voter
@@ -996,10 +954,6 @@ impl Replica {
 fn needs_no_sync(message: &mut PeerMessage) -> bool {
     use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
     matches!(message.get_msg_type(), MsgPropose | MsgReadIndex | MsgHeartbeatResponse)
-}
-
-fn changes_members(message: &PeerMessage) -> bool {
-    message.entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
 }
 
 /// The raft state of a member, for status responses.

@@ -171,6 +171,7 @@ impl Machine {
         (self.erasure, self.origin) = (state.erasure, state.origin);
         self.format_level = self.format_level.max(state.format_level);
         (self.applied, self.applied_term) = position;
+        self.proposals.skip_entries(self.applied_term);
         // The snapshot contains the unfinished entry.
         (self.unfinished, self.compared) = (None, NeededValues::default());
         if self.notes.is_some() {

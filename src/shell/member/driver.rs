@@ -22,7 +22,7 @@ use super::outboxes::Peers;
 use super::poison::Poison;
 use super::values::ValueFiles;
 use crate::core::cluster::cluster_version;
-use crate::core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use crate::core::disk::log_manager::{Admission, LogManager, SizeChange};
 use crate::core::effects::{Effects, Notice};
 use crate::core::etcd::trial::Stage;
 use crate::core::event::{ClientToken, ComparisonResult, ErasureTask, Install, LostValueConsequence};
@@ -116,8 +116,6 @@ pub struct LocalMember {
     /// The next task in the erasure that this entry has begun.
     pub erasure_task: Cell<Option<(RaftIndex, ErasureTask)>>,
     wake: Notify,
-    /// Proposals from other members that wait for room in the log.
-    forwarded: RefCell<ForwardedProposals>,
     effects: RefCell<Effects>,
 }
 
@@ -153,39 +151,21 @@ impl LocalMember {
             applied: Arc::default(),
             erasure_task: Cell::default(),
             wake: Notify::default(),
-            forwarded: RefCell::default(),
             effects: RefCell::default(),
         })
     }
 
-    /// Passes messages of other members to the node. Proposals without room in the log are processed later. Entries of
-    /// the leader without room are dropped, because the leader sends them again.
+    /// Passes messages of other members to the node.
     pub fn receive(&self, messages: impl Iterator<Item = PeerMessage>) {
         let now = clock::now();
         let mut node = self.node.borrow_mut();
-        let mut forwarded = self.forwarded.borrow_mut();
         self.disk.change(|log| {
-            let mut space = EntrySpace::new(log);
-            for message in messages.filter_map(|message| forwarded.arrived(message, &mut space)) {
+            for message in messages.filter(|message| log.admit_message(message)) {
                 self.poison.during(|| node.handle_input(Input::Peer(message), now));
             }
         });
         drop(node);
         self.wake.notify();
-    }
-
-    /// Processes waiting proposals of other members, as far as there is room in the log.
-    fn process_forwarded(&self) {
-        let mut forwarded = self.forwarded.borrow_mut();
-        if forwarded.is_empty() {
-            return;
-        }
-        self.disk.change(|log| {
-            let mut space = EntrySpace::new(log);
-            while let Some(message) = forwarded.next(&mut space) {
-                self.node.borrow_mut().handle_input(Input::Peer(message), clock::now());
-            }
-        });
     }
 
     /// Passes an input to the node, and requests a turn.
@@ -285,7 +265,6 @@ impl LocalMember {
         let mut effects = self.effects.borrow_mut();
         effects.clear();
 
-        self.process_forwarded();
         let applied_before = self.node.borrow().applied();
         self.with_core(&mut self.disk.log.borrow_mut(), |core| {
             core.node.store_mut().set_owed(self.outbox.events());
@@ -477,6 +456,11 @@ impl LocalMember {
             Notice::MessageRefused { from, why } => {
                 tracing::warn!("ignored an invalid raft message from peer {from}: {why}");
             }
+            Notice::ProposalsDropped { count } => tracing::warn!(
+                count,
+                "dropped writes of other members, because this member doesn't lead or its log has no room; their clients time \
+                 out. Members repeat such writes when all run this version, and after a takeover from etcd"
+            ),
             Notice::SnapshotStarted { index } => tracing::info!(%index, "snapshot begins"),
             Notice::StageChanged(stage) => {
                 log_stage(*stage);

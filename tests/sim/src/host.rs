@@ -6,7 +6,7 @@
 //! | here | in the shell |
 //! |---|---|
 //! | [`Host::start`] | `src/shell/boot/open.rs` |
-//! | [`MemberProcess::receive`], [`MemberProcess::receive_forwarded`] | `src/shell/member/driver.rs` |
+//! | [`MemberProcess::receive`] | `src/shell/member/driver.rs` |
 //! | [`MemberProcess::begin_sync`], [`MemberProcess::sync_step`] | `src/shell/member/sync.rs` |
 //! | [`MemberProcess::do_file_work`], [`MemberProcess::log_read`] | `src/shell/member/sync.rs` |
 //! | [`MemberProcess::snapshot_step`], [`MemberProcess::merge_step`] | `src/shell/member/snapshot.rs` |
@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use ringd_core::cluster::bootstrap::bootstrap_log;
 use ringd_core::cluster::membership::Member;
 use ringd_core::disk::ledger::Ledger;
-use ringd_core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use ringd_core::disk::log_manager::{Admission, LogManager, SizeChange};
 use ringd_core::disk::retention::KeepPolicy;
 use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd_core::event::{Install, SnapshotSummary};
@@ -151,7 +151,6 @@ pub struct MemberProcess {
     pub log: LogManager<MemoryMedium>,
     snap: MemoryMedium,
     identity: Identity,
-    forwarded: ForwardedProposals,
     sync: Option<SyncInFlight>,
     /// Background work on log files is running.
     pub file_work_running: bool,
@@ -314,7 +313,6 @@ impl Host {
             log,
             files: SnapshotFiles::new(snap_dir.clone(), placement, loaded.as_ref()),
             snap: snap_dir,
-            forwarded: ForwardedProposals::default(),
             sync: None,
             file_work_running: false,
             disk_check_planned: false,
@@ -508,23 +506,9 @@ impl MemberProcess {
         self.log.admit(bytes, || change)
     }
 
-    /// Processes a message of another member. Returns `false` if the log has no space for its entries. Then a limited
-    /// number of proposals waits, and other messages are dropped.
+    /// Processes a message of another member. Returns `false` if it is dropped, because the log has no space for its entries.
     pub fn receive(&mut self, message: PeerMessage, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace::new(&mut self.log);
-        let message = self.forwarded.arrived(message, &mut space);
-        message.map(|message| self.node.handle_input(Input::Peer(message), wall)).is_some()
-    }
-
-    /// Passes waiting proposals of other members to the node while the log has space. Returns whether there were any.
-    pub fn receive_forwarded(&mut self, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace::new(&mut self.log);
-        let mut some = false;
-        while let Some(message) = self.forwarded.next(&mut space) {
-            self.node.handle_input(Input::Peer(message), wall);
-            some = true;
-        }
-        some
+        self.log.admit_message(&message).then(|| self.node.handle_input(Input::Peer(message), wall)).is_some()
     }
 
     /// Starts a sync, unless all appends are durable or another sync is running. Returns whether a sync was started. After an

@@ -99,7 +99,6 @@ impl Simulation {
         let incarnation = self.hosts[at].incarnation;
         let Some(process) = &mut self.hosts[at].process else { return };
         process.turn_planned = false;
-        process.receive_forwarded(wall);
         let room = process.log.disk_space();
         self.short_histories |=
             process.snapshot_failed || matches!(room, Input::DiskSpace { needs_snapshot: true, .. });
@@ -473,12 +472,11 @@ impl Simulation {
             return;
         }
         let at = usize::from(host);
-        let wall = self.hosts[at].clock(self.now);
         self.queue_for_archive(host);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
         process.do_file_work();
         process.file_work_running = false;
-        let needs_turn = process.receive_forwarded(wall) || process.log.lacks_room();
+        let needs_turn = process.node.queued_bytes() > 0 || process.log.lacks_room();
         self.take_plan_notices(host);
         if needs_turn {
             self.plan_turn(host);

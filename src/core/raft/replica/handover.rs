@@ -3,9 +3,6 @@
 //! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads to a
 //! transfer if a follower's disk is demonstrably faster. While a follower catches up, the stall must also endanger requests, because
 //! the next leader would begin again with a snapshot of its own.
-//!
-//! raft drops proposals during a transfer. The leader therefore stores the proposals from other members, and passes each of
-//! them to the next leader or proposes it itself, at most once.
 
 use ringd_storage::ids::MemberId;
 use ringd_storage::mutation::ProgressMutation;
@@ -13,7 +10,6 @@ use ringd_storage::mutation::ProgressMutation;
 use super::Replica;
 use crate::effects::{Effects, Notice};
 use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
-use crate::raft::message::room_for;
 
 /// No shorter sync counts as stalled, whatever the timeouts are. This is ten times as long as a sync on a healthy disk.
 const DISK_STALL_MS_MIN: u64 = 500;
@@ -197,34 +193,13 @@ impl Replica {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether proposals from other members have to wait for the end of a transfer. Members that don't know the new leader yet
-    /// continue to send their proposals to this node, for an election timeout at most.
-    pub(super) fn defers_proposals(&self) -> bool {
-        let is_recent =
-            self.transfer_tick.is_some_and(|since| self.ticks.saturating_sub(since) <= self.election_ticks as u64);
-        self.is_transferring() || is_recent && !self.is_leader()
+    /// Whether this member has begun a transfer within the last election timeout.
+    pub(super) fn has_just_transferred(&self) -> bool {
+        self.transfer_tick.is_some_and(|since| self.ticks.saturating_sub(since) <= self.election_ticks as u64)
     }
 
-    /// The space in the log that the deferred proposals need. If the transfer fails, this node appends all of them in one turn.
-    pub fn handed_over_bytes(&self) -> u64 {
-        self.transfer_proposals.iter().map(room_for).sum()
-    }
-
-    /// Passes the deferred proposals to the current leader.
-    pub(super) fn forward_transfer_proposals(&mut self) {
-        let (is_transferring, leader) = (self.is_transferring(), self.raw.raft.leader_id);
-        if is_transferring || leader == 0 && self.defers_proposals() {
-            return;
-        }
-        // Without a leader, the proposals are lost, and the requests of their clients time out.
-        for mut message in std::mem::take(&mut self.transfer_proposals) {
-            if self.is_leader() {
-                self.step(message);
-            } else {
-                // The connection to the leader only carries messages from this member.
-                message.from = self.raw.raft.id;
-                let _ = self.raw.step(message);
-            }
-        }
+    /// Whether the election after a transfer by this member is in progress.
+    pub(super) fn awaits_successor(&self) -> bool {
+        self.raw.raft.leader_id == 0 && self.has_just_transferred()
     }
 }

@@ -16,6 +16,7 @@ use super::{Replica, VoteFloor};
 use crate::etcd::wrap::is_for_etcd;
 use crate::raft::entries::{ConfChangeEntry, Entry, EntryType};
 use crate::raft::message::{INDEX_MAX, MessageRejection, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
+use crate::raft::numbering::{Reply, Stamp};
 
 /// Maximum size of the context of a ReadIndex round, which contains the ID of a member and the number of the round.
 const READ_CONTEXT_BYTES_MAX: usize = 64;
@@ -62,10 +63,12 @@ impl Replica {
             MessageType::MsgAppendResponse => {
                 require(message.reject || message.index <= raft.raft_log.last_index(), MessageRejection::Untimely)
             }
+            // A member that joins may not know its leader as a member yet.
+            MessageType::MsgPropose if Stamp::of(message).and(Reply::of(message)).is_some() => Ok(()),
             MessageType::MsgPropose => {
                 // An unapplied membership change may add the sender.
                 require(self.knows(message.from) || self.change_is_pending(), MessageRejection::Stranger)?;
-                require(!message.entries.is_empty(), invalid("it has no entries"))?;
+                require(!message.entries.is_empty() || Stamp::of(message).is_some(), invalid("it has no entries"))?;
                 require(message.entries.iter().all(is_proposal), MessageRejection::Unreadable)
             }
             MessageType::MsgReadIndex => {
