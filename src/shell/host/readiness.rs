@@ -46,6 +46,8 @@ pub struct Readiness {
     pub reader: WaitingTask,
     /// The task that waits for room in the send buffer.
     pub writer: WaitingTask,
+    /// The task that waits for `has_ended`, without reading.
+    observer: WaitingTask,
 }
 
 /// A task that may wait for a descriptor.
@@ -89,6 +91,7 @@ impl Readiness {
         let mut has_woken = false;
         if flags.intersects(ENDED) {
             self.has_ended.set(true);
+            has_woken |= self.observer.wake();
         }
         if flags.intersects(EventFlags::IN | ENDED) {
             self.is_drained.set(false);
@@ -98,6 +101,12 @@ impl Readiness {
             has_woken |= self.writer.wake();
         }
         has_woken
+    }
+
+    /// Whether the peer has closed its side. Otherwise the current task is woken when it does.
+    pub fn poll_end(&self, context: &Context<'_>) -> bool {
+        self.observer.wait(context);
+        self.has_ended.get()
     }
 
     /// Whether a read would return `EAGAIN`.

@@ -184,6 +184,11 @@ impl Socket {
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
+    /// Like [`Self::has_left`], without a system call. Wakes the current task when the result changes.
+    pub fn poll_end(&self, context: &Context<'_>) -> bool {
+        self.readiness.poll_end(context)
+    }
+
     /// Number of bytes in the kernel's buffers for both directions.
     pub fn queued_bytes(&self) -> usize {
         rustix::io::ioctl_fionread(&self.socket).unwrap_or(0) as usize + raw::send_queue_bytes(self.socket.as_fd())

@@ -120,7 +120,7 @@ impl Stream {
         Self::Tls(Box::new(secured))
     }
 
-    fn socket(&self) -> &Socket {
+    pub fn socket(&self) -> &Socket {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(secured) => &secured.socket,

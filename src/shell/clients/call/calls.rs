@@ -21,6 +21,7 @@ use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::event::ClientToken;
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::state::memory_quota::MemoryNeed;
 use crate::core::step::Step;
@@ -292,8 +293,24 @@ impl Calls {
     /// Registers a write, and returns the token for its proposal.
     pub fn expect_result(&mut self, call: CallId, purpose: WritePurpose) -> ClientToken {
         let begun = self.front.now.get();
-        let number = self.writers.add(Some(Writer { call, begun, purpose }));
+        let number = self.writers.add(Some(Writer { call, begun, purpose, is_abandoned: false }));
+        if let Some(call) = self.get(call) {
+            call.last_write = Some(number);
+        }
         self.conn.token(number)
+    }
+
+    /// Tells the node that the client has probably left, so that its writes aren't repeated.
+    pub fn abandon_writes(&mut self) {
+        for offset in 0..self.writers.len() as u32 {
+            self.abandon_write(self.writers.first().wrapping_add(offset));
+        }
+    }
+
+    fn abandon_write(&mut self, number: u32) {
+        if self.writers.abandon(number) {
+            self.front.member.input(Input::Abandon { token: self.conn.token(number) });
+        }
     }
 
     /// Proposes a write of a call.
@@ -389,6 +406,9 @@ impl Calls {
         self.endless -= usize::from(call.has_no_end());
         // If the response is incomplete, the client has ended the call.
         self.count_end(call.open, Code::Cancelled);
+        if let Some(number) = call.last_write {
+            self.abandon_write(number);
+        }
 
         match call.state {
             State::Watching(watches) => watches.end(self),
@@ -406,6 +426,8 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
+        self.abandon_writes();
+
         let mut node = self.front.member.node.borrow_mut();
         for watcher in self.watching.all.keys() {
             node.mvcc_mut().unwatch(*watcher);

@@ -689,7 +689,7 @@ impl Session {
             return;
         };
 
-        let Writer { call: id, begun, purpose } = writer;
+        let Writer { call: id, begun, purpose, .. } = writer;
         match purpose {
             WritePurpose::Keys => kv::write_ended(calls, id, begun, outcome, out),
             WritePurpose::Auth => auth::write_ended(calls, id, begun, outcome, out),

@@ -84,6 +84,8 @@ pub struct Call {
     pub open: Option<(Method, Instant)>,
     /// When the client stops waiting for the response.
     pub deadline: Option<Instant>,
+    /// The number of the call's last write in [`super::writers::Writers`].
+    pub last_write: Option<u32>,
     /// The client wants an error if the member knows no leader.
     pub needs_leader: bool,
     /// A ReadIndex has succeeded since the waiting request arrived.

@@ -34,6 +34,8 @@ pub struct Writer {
     pub call: CallId,
     pub begun: Instant,
     pub purpose: WritePurpose,
+    /// The node knows that the client has probably left.
+    pub is_abandoned: bool,
 }
 
 /// The writes of a connection whose results are expected, numbered consecutively. The node returns a write's number in
@@ -66,6 +68,13 @@ impl Writers {
         self.entries.front()?.as_ref()
     }
 
+    /// Marks a write as abandoned. Returns false if it already is, or if no result is expected.
+    pub fn abandon(&mut self, number: u32) -> bool {
+        let index = number.wrapping_sub(self.first()) as usize;
+        let writer = self.entries.get_mut(index).and_then(Option::as_mut);
+        writer.is_some_and(|writer| !std::mem::replace(&mut writer.is_abandoned, true))
+    }
+
     pub fn remove(&mut self, number: u32) -> Option<Writer> {
         let index = number.wrapping_sub(self.first()) as usize;
         let writer = self.entries.get_mut(index)?.take();
@@ -93,7 +102,8 @@ impl Writers {
 #[test]
 fn results_are_assigned_to_their_writes_in_any_order() {
     let begun = crate::shell::host::clock::monotonic();
-    let writer = |call| Some(Writer { call: CallId::new(call), begun, purpose: WritePurpose::Keys });
+    let writer =
+        |call| Some(Writer { call: CallId::new(call), begun, purpose: WritePurpose::Keys, is_abandoned: false });
     for first in [0, u32::MAX - 2] {
         let mut writers = Writers { next: first, ..Writers::default() };
         writers.add(None);

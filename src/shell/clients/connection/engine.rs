@@ -154,6 +154,12 @@ impl Connection {
                 Some(state) => http2::step(&mut self.session, state, &mut self.input, &mut self.out),
             };
 
+            // HTTP/1 reads nothing while writes are in progress.
+            let calls = &mut self.session.calls;
+            if !calls.writers.is_empty() && self.stream.socket().poll_end(&Context::from_waker(&self.waker)) {
+                calls.abandon_writes();
+            }
+
             if let Some(buffer) = self.input.return_buffer() {
                 buffers.input = buffer;
             }
