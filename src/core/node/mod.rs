@@ -126,6 +126,8 @@ pub struct Node {
     handshakes: Handshakes,
     announcements: Announcements,
     reads: Reads,
+    /// The leader and the term that have got the ReadIndex rounds in progress. `None` if a connection to that leader was replaced.
+    asked_leader: Option<(MemberId, Term)>,
     reconfig: Reconfig,
     removal: OwnRemoval,
     handover: Handover,
@@ -179,6 +181,7 @@ impl Node {
             handshakes: Handshakes::default(),
             announcements: Announcements::default(),
             reads: Reads::new(id, now),
+            asked_leader: None,
             reconfig: Reconfig::default(),
             removal: OwnRemoval::default(),
             handover,
@@ -302,6 +305,7 @@ impl Node {
             self.trial.set_program(replica, member, Program::Ringd);
         }
         self.takeover.member_connected(*tick);
+        self.asked_leader.take_if(|(leader, _)| *leader == member);
         replica.log_ends_at(member, standing.last_index);
     }
 

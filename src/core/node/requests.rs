@@ -185,9 +185,15 @@ impl Node {
 
     /// Starts ReadIndex rounds for waiting lease renewals and reads.
     pub(super) fn start_read_rounds(&mut self) {
+        let leader = Some((self.leader(), self.term()));
+        if std::mem::replace(&mut self.asked_leader, leader) != leader {
+            self.reads.cancel_round();
+            self.leases.renewals.cancel_round();
+        }
         if !self.may_read() {
             return;
         }
+
         if let Some(context) = self.leases.renewals.begin_round(self.shared.tick) {
             self.shared.replica.read_index(context);
         }

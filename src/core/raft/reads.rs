@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. A read only takes part in a round that starts after its arrival (raft paper, section 8).
-//! 2. At most one round is in progress. A round may be lost with a message or with the leader, and is then repeated after
+//! 2. At most one round is in progress. A round may be lost unnoticed, and is therefore repeated after
 //!    [`RETRY_TICKS`]. Each further repetition waits twice as long: only the response to the latest attempt counts, so with a
 //!    fixed delay, a slow round might never complete.
 //! 3. Each read leaves exactly once, either ready or failed.
@@ -93,6 +93,13 @@ impl<T> Reads<T> {
         );
         round.id = self.next_id;
         Some([self.member.get().to_le_bytes(), round.id.to_le_bytes()].concat())
+    }
+
+    /// Gives up the round in progress, which is probably lost. Its reads take part in the next one.
+    pub(crate) fn cancel_round(&mut self) {
+        if let Some(round) = self.round.take() {
+            self.waiting.splice(..0, round.reads);
+        }
     }
 
     /// Reports that a round is complete. Its reads are ready when `index` is applied.
