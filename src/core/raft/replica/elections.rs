@@ -1,0 +1,63 @@
+//! When a member starts an election.
+
+use ringd_storage::mix::splitmix;
+
+use super::Replica;
+use crate::cluster::membership::BOOTSTRAP_TERM;
+
+/// The range of random election timeouts, as a percentage of the configured timeout of T ticks. Elections start after T + 1
+/// ticks at the earliest, and after T + 40 % at the latest.
+///
+/// With a small range, clients wait less for a new leader. Simultaneous elections cost another timeout, but members tick at
+/// different moments, so a few values separate most of them. T itself is excluded. Members whose ticks are slightly later would
+/// still trust the lost leader at that time (the lease of check-quorum) and ignore the vote request.
+const ELECTION_SPREAD_PERCENT: usize = 40;
+/// Maximum number of election timeouts for which a candidate waits for the disks of other members.
+const VOTE_TIMEOUTS_MAX: usize = 4;
+
+impl Replica {
+    /// Whether an election in progress waits for the local disk or, after this member has requested votes, for the disks of the
+    /// other members, which may take as long as the local one. The election timeout doesn't advance in the meantime. Another
+    /// election would need the same disks and invalidate the votes, so there would be no leader while syncs take longer than an
+    /// election timeout.
+    pub(super) fn waits_for_disks(&mut self) -> bool {
+        let raft = &self.raw.raft;
+        let is_over = self.is_leader() || raft.leader_id != 0;
+        if !is_over && self.unpersisted.iter().any(|ready| ready.must_sync) {
+            self.vote_sync_ticks = (self.vote_sync_ticks + 1).min(VOTE_TIMEOUTS_MAX * self.election_ticks);
+            return true;
+        }
+        let waits_for_others = !is_over && raft.vote == raft.id && self.vote_sync_ticks > 0;
+        self.vote_sync_ticks = if waits_for_others { self.vote_sync_ticks - 1 } else { 0 };
+        waits_for_others
+    }
+
+    /// Shortens the first election timeout of a new cluster, because there is no earlier leader to wait for, and clients are
+    /// waiting. The voters start two ticks apart, so that they don't compete. The pre-vote can be repeated at no cost. As soon
+    /// as a member requests votes, the term increases and the usual timeout applies, so that the votes of members with slow
+    /// disks are not late.
+    pub(super) fn hasten_first_election(&mut self) {
+        let raft = &mut self.raw.raft;
+        if raft.term > BOOTSTRAP_TERM.get() || raft.leader_id != 0 || !raft.promotable() {
+            return;
+        }
+        let own = raft.id;
+        let earlier_voters = raft.prs().conf().voters().ids().iter().filter(|id| *id < own).count();
+        if raft.election_elapsed >= 2 * earlier_voters {
+            raft.election_elapsed = raft.election_elapsed.max(raft.randomized_election_timeout() - 1);
+        }
+    }
+
+    /// Replaces the random election timeout of raft-rs by one that depends on the seed, the member, the term and the era. Must
+    /// be called after each input, because raft-rs sets a new timeout whenever the role changes. An era lasts for two election
+    /// timeouts. Members with the same timeout in one era probably have different ones in the next era.
+    pub(super) fn set_election_timeout(&mut self) {
+        let ticks = self.election_ticks;
+        let era = self.ticks / (2 * ticks as u64);
+        let mix = |number| splitmix(number, 1);
+        let mixed = mix(self.seed ^ mix(self.raw.raft.id) ^ mix(self.raw.raft.term) ^ era);
+        // raft-rs requires less than two timeouts. With five heartbeats per timeout, the minimum in etcd, there are two values.
+        let values = (ticks * ELECTION_SPREAD_PERCENT / 100).clamp(1, ticks - 1) as u64;
+        self.raw.raft.set_randomized_election_timeout(ticks + 1 + (mixed % values) as usize);
+    }
+}
