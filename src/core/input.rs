@@ -38,6 +38,8 @@ pub enum Input<'a> {
     /// Messages to this member can't be delivered. If this node is the leader, it determines the position of the follower again
     /// before it sends further entries.
     PeerUnreachable { member: MemberId },
+    /// This member has no stream to this node, and an attempt to connect to it has failed.
+    PeerGone { member: MemberId },
     /// A connection to this member was established, and the member has sent the result of [`crate::node::Node::standing`] in
     /// the handshake.
     PeerStanding { member: MemberId, standing: Standing },

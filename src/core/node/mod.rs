@@ -234,6 +234,7 @@ impl Node {
                 }
             }
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
+            Input::PeerGone { member } => shared.replica.member_gone(member),
             Input::PeerStanding { member, standing } => {
                 self.connected(member, &standing);
                 self.start.record_report(member, standing);

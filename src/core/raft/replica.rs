@@ -155,6 +155,7 @@ pub struct Replica {
     ticks: u64,
     /// Number of ticks for which a candidate still waits for the disks of other members; see [`Replica::waits_for_disks`].
     vote_sync_ticks: usize,
+    early_election: Option<elections::EarlyElection>,
 }
 
 /// The restriction for the votes of a member that may have lost acknowledged entries ([`crate::raft::vote_guard`]).
@@ -226,6 +227,7 @@ impl Replica {
             election_ticks: start.election_ticks,
             ticks: 0,
             vote_sync_ticks: 0,
+            early_election: None,
         };
         replica.set_election_timeout();
         Ok(replica)
@@ -239,6 +241,7 @@ impl Replica {
             return;
         }
         self.hasten_first_election();
+        self.continue_early_election();
         let raft = &self.raw.raft;
         let is_election_due = raft.state != StateRole::Leader
             && raft.promotable()
@@ -341,6 +344,7 @@ impl Replica {
             MessageType::MsgPropose => return self.receive_proposals(message),
             // The sender regards this node as the leader. Forwarding the message could lead to an endless loop.
             MessageType::MsgReadIndex if !self.is_leader() => return,
+            MessageType::MsgRequestPreVote => self.meet_rival(&message),
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
             MessageType::MsgHeartbeatResponse => self.respond_to_snapshot_request(&message),
             MessageType::MsgSnapshot if ProgressMutation::DiscardSnapshot.is_on() => return,

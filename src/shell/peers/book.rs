@@ -98,10 +98,11 @@ fn remove(streams: &PeerStreams, id: MemberId) {
 /// Removes the members that are neither in the member list nor have a stream to this member. Does nothing before this
 /// member serves clients, because it may still need them to start.
 pub fn forget_strangers(streams: &PeerStreams) {
-    let has_stream = |id: MemberId| streams.incoming.borrow().iter().any(|stream| stream.from == id);
     let mut unconfirmed = streams.member.peers.all();
     unconfirmed.retain(|peer| {
-        streams.member.node.borrow().known_members().get(peer.id).is_none() && !has_stream(peer.id) && !peer.runs_etcd()
+        streams.member.node.borrow().known_members().get(peer.id).is_none()
+            && !streams.has_incoming(peer.id)
+            && !peer.runs_etcd()
     });
     if streams.front.is_ready() {
         unconfirmed.iter().for_each(|peer| remove(streams, peer.id));

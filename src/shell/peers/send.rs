@@ -19,6 +19,7 @@ use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
 use super::{admission, etcd};
 use crate::config::url::Url;
 use crate::core::event::Standing;
+use crate::core::input::Input;
 use crate::core::node::handshakes::Greeting;
 use crate::metrics::{self, nanos};
 use crate::shell::boot::identity;
@@ -77,7 +78,7 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
     let (mut number_of_try, mut logged) = (0, Vec::new());
 
     while !peer.gone.get() {
-        let url = peer.url(number_of_try);
+        let (url, begun) = (peer.url(number_of_try), clock::monotonic());
         let ended = match &url {
             Some(url) => connect(&streams, &peer, url).await,
             None => Err(io::ErrorKind::AddrNotAvailable.into()),
@@ -90,9 +91,17 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
                 tracing::info!("peer {} became inactive ({error})", peer.id);
                 backoff.attempts = 0;
                 logged.clear();
+                // An election may depend on the next attempt. The pause is for members that close each stream at once.
+                if begun.elapsed() > PAUSE_MAX {
+                    continue;
+                }
             }
             Err(error) => {
                 etcd::report_gone(&streams, peer.id);
+                if !streams.has_incoming(peer.id) {
+                    streams.member.input(Input::PeerGone { member: peer.id });
+                }
+
                 number_of_try += 1;
                 let why = error.to_string();
                 let is_logged =

@@ -115,6 +115,10 @@ impl PeerStreams {
             && refused.insert(from, refusal.clone()).as_ref() != Some(refusal)
     }
 
+    pub fn has_incoming(&self, from: MemberId) -> bool {
+        self.incoming.borrow().iter().any(|stream| stream.from == from)
+    }
+
     /// Closes the streams that a member has opened.
     pub fn close_incoming(&self, from: MemberId) {
         for stream in self.incoming.borrow().iter().filter(|stream| stream.from == from) {
@@ -138,6 +142,11 @@ impl PeerStreams {
         let mut incoming = self.incoming.borrow_mut();
         incoming.retain(|other| !Rc::ptr_eq(other, stream));
         self.member.peers.has_incoming.set(!incoming.is_empty());
+
+        // The next attempt to connect shows whether the member is gone.
+        if let Some(peer) = self.member.peers.get(stream.from) {
+            peer.wake.notify();
+        }
     }
 
     /// Closes all streams when the process stops.

@@ -1,21 +1,79 @@
 //! When a member starts an election.
+//!
+//! A member that finds its leader's process gone doesn't wait for the election timeout. It only starts the pre-vote, which members
+//! that still hear the leader ignore, and the next heartbeat ends it. So a wrong report can't cause an election. An early election is
+//! as safe as a transfer, because nothing relies on a lease of the leader: reads and renewals ask a quorum.
 
+use std::cmp::Reverse;
+
+use raft::StateRole;
+use ringd_storage::ids::MemberId;
 use ringd_storage::mix::splitmix;
 
 use super::Replica;
 use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::raft::message::PeerMessage;
 
 /// The range of random election timeouts, as a percentage of the configured timeout of T ticks. Elections start after T + 1
 /// ticks at the earliest, and after T + 40 % at the latest.
 ///
-/// With a small range, clients wait less for a new leader. Simultaneous elections cost another timeout, but members tick at
-/// different moments, so a few values separate most of them. T itself is excluded. Members whose ticks are slightly later would
+/// With a small range, clients wait less for a new leader. Members tick at different moments, so a few values separate
+/// most elections, and [`Replica::meet_rival`] the others. T itself is excluded. Members whose ticks are slightly later would
 /// still trust the lost leader at that time (the lease of check-quorum) and ignore the vote request.
 const ELECTION_SPREAD_PERCENT: usize = 40;
 /// Maximum number of election timeouts for which a candidate waits for the disks of other members.
 const VOTE_TIMEOUTS_MAX: usize = 4;
 
+/// An election that repeats its pre-vote at each tick, because the other members may notice the crash a little later.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlyElection {
+    /// The term of the lost leader.
+    term: u64,
+    last_tick: u64,
+}
+
 impl Replica {
+    /// Reports that the process of another member has probably ended.
+    pub(crate) fn member_gone(&mut self, member: MemberId) {
+        self.cancel_transfer_to(member);
+
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Follower && raft.leader_id == member.get() {
+            raft.leader_id = 0;
+            let last_tick = self.ticks + self.election_ticks as u64;
+            self.early_election = Some(EarlyElection { term: raft.term, last_tick });
+            self.continue_early_election();
+        }
+    }
+
+    pub(super) fn continue_early_election(&mut self) {
+        let raft = &self.raw.raft;
+        self.early_election
+            .take_if(|early| raft.leader_id != 0 || raft.term != early.term || self.ticks > early.last_tick);
+        if self.early_election.is_some() && raft.promotable() {
+            self.campaign();
+        }
+    }
+
+    /// Decides between two simultaneous pre-votes. Both would succeed, and the split vote would cost an election timeout. The rival's
+    /// request arrives before its consent, so the member with the shorter log or the higher ID can give way in time.
+    pub(super) fn meet_rival(&mut self, request: &PeerMessage) {
+        let raft = &mut self.raw.raft;
+        if raft.state != StateRole::PreCandidate || request.term != raft.term + 1 {
+            return;
+        }
+
+        let (own, theirs) =
+            ((raft.raft_log.last_term(), raft.raft_log.last_index()), (request.log_term, request.index));
+        if (theirs, Reverse(request.from)) > (own, Reverse(raft.id)) {
+            raft.become_follower(raft.term, 0);
+            self.early_election = None;
+        } else if theirs < own {
+            // The rival can't win, and may have ignored this member while it trusted the leader.
+            self.continue_early_election();
+        }
+    }
+
     /// Whether an election in progress waits for the local disk or, after this member has requested votes, for the disks of the
     /// other members, which may take as long as the local one. The election timeout doesn't advance in the meantime. Another
     /// election would need the same disks and invalidate the votes, so there would be no leader while syncs take longer than an
