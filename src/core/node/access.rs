@@ -229,11 +229,11 @@ impl Node {
         self.shared.has_leader()
     }
 
-    /// Whether an election is in progress that has begun while there was a leader, as in a handover. A member that has lost
-    /// contact first asks for votes without a new term.
+    /// Whether there is a leader, or requests should wait for one: the last one was lost within an election timeout, and enough voters
+    /// are present.
     #[doc(hidden)]
-    pub fn expects_successor(&self) -> bool {
-        self.leader_term != Term::ZERO && self.term() == self.leader_term.next()
+    pub fn expects_leader(&self) -> bool {
+        self.shared.expects_leader()
     }
 
     /// Whether this node can answer linearizable reads without other members: it is the only voter, and has applied all

@@ -74,7 +74,11 @@ impl Memory {
         }
         if expected > limit {
             // Without a leader, the writes in progress don't complete.
-            return if shared.has_leader() { Admission::Later } else { Admission::Refused(WriteRejection::Overload) };
+            return if shared.expects_leader() {
+                Admission::Later
+            } else {
+                Admission::Refused(WriteRejection::Overload)
+            };
         }
         self.admit_values(machine, snapshots)
     }

@@ -120,8 +120,6 @@ pub struct Node {
     was_leader: bool,
     /// The leader at the end of the last turn.
     last_leader: MemberId,
-    /// The term at the end of the last turn with a leader.
-    leader_term: Term,
     start: Start,
     handshakes: Handshakes,
     announcements: Announcements,
@@ -171,12 +169,11 @@ impl Node {
         let format_levels = FormatLevels::new(id, config.format_level);
         let handover = Handover::new(config.stall_limits());
         Ok(Self {
-            shared: Shared { config, replica, machine, format_levels, tick: 0, now },
+            shared: Shared { config, replica, machine, format_levels, tick: 0, led_at: None, now },
             early_effects: Effects::default(),
             applied_per_turn: APPLIED_PER_TURN,
             was_leader: false,
             last_leader: MemberId::default(),
-            leader_term: Term::ZERO,
             start,
             handshakes: Handshakes::default(),
             announcements: Announcements::default(),
@@ -243,7 +240,10 @@ impl Node {
             Input::Generations(generations) => self.handshakes.learn(generations, &mut shared.replica),
             Input::GenerationsStored(generations) => self.handshakes.stored(generations),
             Input::PeerCapacity { member, bytes } => self.memory.quota.announce(member, Some(bytes)),
-            Input::PeersAbsent { members } => self.memory.quota.set_absent(members),
+            Input::PeersAbsent { members } => {
+                shared.note_absent(&members);
+                self.memory.quota.set_absent(members);
+            }
             Input::PeerProgram { member, program } => {
                 if program == Program::Etcd {
                     self.memory.quota.announce(member, None);
@@ -537,7 +537,7 @@ impl Node {
             effects.notices.push(Notice::BecameLeader { term });
         }
         if self.has_leader() {
-            self.leader_term = term;
+            self.shared.led_at = Some(self.shared.tick);
         }
         if std::mem::replace(&mut self.last_leader, leader) != leader {
             if self.has_leader() {

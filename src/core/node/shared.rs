@@ -18,6 +18,8 @@ pub(super) struct Shared {
     pub(super) format_levels: FormatLevels,
     /// Number of ticks since the start.
     pub(super) tick: u64,
+    /// The last tick with a leader. `None` if the voters for an election have been absent since.
+    pub(super) led_at: Option<u64>,
     /// The time of the current input or turn.
     pub(super) now: UnixNanos,
 }
@@ -36,6 +38,16 @@ impl Shared {
 
     pub(super) fn has_leader(&self) -> bool {
         self.replica.leader() != MemberId::default()
+    }
+
+    /// See [`Node::expects_leader`](super::Node::expects_leader).
+    pub(super) fn expects_leader(&self) -> bool {
+        self.has_leader() || self.led_at.is_some_and(|tick| self.tick <= tick + self.election_ticks())
+    }
+
+    pub(super) fn note_absent(&mut self, members: &[MemberId]) {
+        let absent = self.replica.voters().filter(|voter| members.contains(voter)).count();
+        self.led_at.take_if(|_| 2 * absent >= self.replica.voters().count());
     }
 
     pub(super) fn is_only_voter(&self) -> bool {

@@ -223,15 +223,6 @@ impl LocalMember {
         self.outbox.wake_all();
     }
 
-    /// Whether there is no leader, apart from the moment in which a leader hands over.
-    pub fn lacks_leader(&self) -> bool {
-        let Leadership { lost, election_timeout, .. } = &self.leadership;
-        let node = self.node.borrow();
-        // `lost` is only set at the end of the turn.
-        let is_handover = lost.get().is_none_or(|lost| lost.elapsed() < *election_timeout) && node.expects_successor();
-        !node.has_leader() && !is_handover
-    }
-
     /// The time after which a write fails.
     pub fn request_timeout(&self) -> Duration {
         let node = self.node.borrow();

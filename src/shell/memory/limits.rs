@@ -203,7 +203,7 @@ impl MemoryLimits {
 
         if !self.is_settled(node) {
             // Without a leader, the writes in progress don't complete.
-            return Some(if node.has_leader() {
+            return Some(if node.expects_leader() {
                 Admission::Later
             } else {
                 Admission::Refused(WriteRejection::Overload)
@@ -226,7 +226,7 @@ impl MemoryLimits {
 
     /// The connections whose writes can be checked again after a turn.
     pub fn take_waiting(&self, node: &Node) -> Vec<(u32, u32)> {
-        let is_known = !node.store().counts_removed() && (self.is_settled(node) || !node.has_leader());
+        let is_known = !node.store().counts_removed() && (self.is_settled(node) || !node.expects_leader());
         if self.waiting.borrow().is_empty() || !is_known {
             return Vec::new();
         }

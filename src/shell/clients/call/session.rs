@@ -194,7 +194,7 @@ impl Session {
             calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
             self.needs_leader |= method.kind() != CallKind::Unary;
-            if calls.front.member.lacks_leader() {
+            if !calls.front.member.node.borrow().expects_leader() {
                 calls.reject(id, &status::NO_LEADER, out);
             }
         }
