@@ -100,8 +100,8 @@ pub enum Notice {
     Removed,
     /// The remaining members no longer need this removed member. The process can end.
     CanStop,
-    /// The process can stop after [`Input::TransferLeadership`]: this node is not the leader, there is no other voter, or the
-    /// transfer has taken longer than an election timeout.
+    /// The process can stop after [`Input::TransferLeadership`]: this node didn't lead or knows its successor, there is no other
+    /// voter, or the transfer has taken longer than an election timeout.
     NotLeading,
     /// This leader transfers its leadership because a sync has lasted for `stalled_ms`.
     TransferringLeadership { to: MemberId, stalled_ms: u64 },

@@ -4,6 +4,7 @@
 //! transfer if a follower's disk is demonstrably faster. While a follower catches up, the stall must also endanger requests, because
 //! the next leader would begin again with a snapshot of its own.
 
+use raft::ProgressState;
 use ringd_storage::ids::MemberId;
 use ringd_storage::mutation::ProgressMutation;
 
@@ -78,7 +79,8 @@ impl Handover {
         self.advance_request(replica, tick, election_ticks, &mut effects.answers);
         let notices = &mut effects.notices;
         if let Some(since) = self.stop_since {
-            let is_over = !replica.is_leader() || !replica.has_other_voters();
+            // The successor may need this member's vote, and the proposals that wait here.
+            let is_over = !replica.is_leader() && !replica.awaits_successor() || !replica.has_other_voters();
             let is_late = tick.saturating_sub(since) > election_ticks;
             if is_over || is_late {
                 self.stop_since = None;
@@ -168,7 +170,9 @@ impl Replica {
             let can_lead = voters.contains(**id) && !self.has_requested_snapshot(**id);
             **id != raft.id && can_lead && progress.recent_active && is_beyond
         });
-        let (&furthest, _) = candidates.max_by_key(|(id, progress)| (progress.matched, **id))?;
+        // A member whose stream has just ended still counts as active, but is probed.
+        let (&furthest, _) = candidates
+            .max_by_key(|(id, progress)| (progress.matched, progress.state == ProgressState::Replicate, **id))?;
         Some(MemberId::new(furthest))
     }
 
