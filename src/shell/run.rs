@@ -388,7 +388,7 @@ fn spawn_client_tasks(front: &'static Frontend, timeouts: Timeouts) {
 
 fn spawn_peer_tasks(streams: &Rc<PeerStreams>) {
     glommio::spawn_local(peers::book::keep_book(Rc::clone(streams))).detach();
-    glommio::spawn_local(peers::book::probe(Rc::clone(streams))).detach();
+    glommio::spawn_local(peers::probes::run(Rc::clone(streams))).detach();
     glommio::spawn_local(peers::book::confirm_members(Rc::clone(streams))).detach();
     glommio::spawn_local(peers::snapshots::send_all(Rc::clone(streams))).detach();
 }

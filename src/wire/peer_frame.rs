@@ -250,6 +250,11 @@ pub fn append_pong(out: &mut Vec<u8>, number: u64) {
     append_number(out, KIND_PONG, number);
 }
 
+/// Tells the member that has opened a stream that its data arrives. All versions accept a ping in this direction, and don't answer it.
+pub(crate) fn append_progress(out: &mut Vec<u8>) {
+    append_number(out, KIND_PING, 0);
+}
+
 /// Appends the result of a snapshot transfer. See [`Frame::Stored`].
 pub fn append_stored(out: &mut Vec<u8>, ok: bool) {
     append_flag(out, KIND_STORED, ok);

@@ -71,11 +71,10 @@ pub struct Peer {
     connected: Cell<Option<Instant>>,
     /// The process at the other end of that stream, if its version says so.
     pub process: Cell<Option<u64>>,
-    /// Number of probes since the last received data. Counts probes instead of time, because this process may have been
-    /// paused.
-    pub outstanding: Cell<u32>,
-    /// Whether too many probes were not answered.
-    pub silent: Cell<bool>,
+    /// The time since the last received data. Adds up the intervals between probes, because this process may have been paused.
+    pub silence: Cell<Duration>,
+    /// The stream has been silent for so long that it may be dead.
+    pub suspected: Notify,
     /// Whether the member has left the cluster, so that its tasks end.
     pub gone: Cell<bool>,
     pub metrics: Rc<PeerMetrics>,
@@ -95,8 +94,8 @@ impl Peer {
             wake: Notify::default(),
             connected: Cell::default(),
             process: Cell::default(),
-            outstanding: Cell::default(),
-            silent: Cell::default(),
+            silence: Cell::default(),
+            suspected: Notify::default(),
             gone: Cell::default(),
             metrics: Rc::new(PeerMetrics::new(id.to_string())),
             timed: RefCell::default(),
@@ -131,8 +130,7 @@ impl Peer {
     pub fn set_connected(&self, connected: bool) {
         self.connected.set(connected.then(clock::monotonic));
         self.metrics.active.set(connected);
-        self.outstanding.set(0);
-        self.silent.set(false);
+        self.silence.take();
         self.outbox.borrow_mut().clear();
         self.timed.borrow_mut().clear();
     }
@@ -280,10 +278,9 @@ impl Peers {
 
     /// The members without a connection, and those that have stopped answering probes.
     pub fn absent(&self) -> Vec<MemberId> {
-        /// The last of these probes may just have been sent.
-        const UNANSWERED_MIN: u32 = 3;
+        const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-        let is_absent = |peer: &Peer| !peer.is_connected() || peer.outstanding.get() >= UNANSWERED_MIN;
+        let is_absent = |peer: &Peer| !peer.is_connected() || peer.silence.get() > SILENCE_MAX;
         self.book.borrow().values().filter(|peer| is_absent(peer)).map(|peer| peer.id).collect()
     }
 

@@ -16,7 +16,7 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::log::rejoin_notes::Loss;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
-use super::{admission, book, etcd, snapshots};
+use super::{admission, book, etcd, probes, snapshots};
 use crate::core::cluster::presence::{Objection, Presence};
 use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Standing;
@@ -32,8 +32,8 @@ use crate::shell::net::dial::SILENCE_LIMIT;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
-    Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_proof, classify, reserve_for_frame, sender,
-    take_frame,
+    Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_progress, append_proof, classify,
+    reserve_for_frame, sender, take_frame,
 };
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict_with};
 use crate::wire::peer_proof::{ProofContext, ProofSide};
@@ -279,6 +279,7 @@ async fn receive_messages(
     mut inbox: BytesMut,
 ) -> io::Result<()> {
     let (mut since_yield, mut unfinished) = (0, None::<Instant>);
+    let (period, mut answered) = (probes::period(streams), clock::monotonic());
     loop {
         let mut ping = None;
         loop {
@@ -313,10 +314,16 @@ async fn receive_messages(
             }
         }
 
+        let mut answer = Vec::new();
         if let Some(number) = ping {
-            let mut pong = Vec::new();
-            append_pong(&mut pong, number);
-            transfer::send(stream, &pong).await?;
+            append_pong(&mut answer, number);
+        } else if !inbox.is_empty() && answered.elapsed() > period {
+            // On a slow link, the probes wait behind long frames.
+            append_progress(&mut answer);
+        }
+        if !answer.is_empty() {
+            answered = clock::monotonic();
+            transfer::send(stream, &answer).await?;
         }
 
         let before = inbox.len();
@@ -331,7 +338,7 @@ async fn receive_messages(
             return Err(io::ErrorKind::TimedOut.into());
         }
 
-        incoming.outstanding.set(0);
+        incoming.silence.take();
         if let Some(peer) = streams.member.peers.get(incoming.from) {
             metrics::add(&peer.metrics.received_bytes, (inbox.len() - before) as u64);
         }

@@ -10,7 +10,6 @@
 //! 3. Entries that are not in the member list are deleted when they have no stream to this member
 //!    ([`forget_strangers`]).
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,14 +21,9 @@ use super::send;
 use super::streams::{PeerStreams, UNCONFIRMED_MAX};
 use crate::config::url::Url;
 use crate::core::cluster::membership::Member;
-use crate::metrics::nanos;
 use crate::shell::boot::identity;
 use crate::shell::member::outboxes::Peer;
 
-/// Interval between probes of each stream.
-const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// Number of unanswered probes after which a stream is closed. This takes five seconds, as in etcd.
-const OUTSTANDING_MAX: u32 = 5;
 /// Time limit for a member list.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 /// Minimum pause between requests for member lists, regardless of the number of unconfirmed members.
@@ -115,28 +109,6 @@ pub async fn keep_book(streams: Rc<PeerStreams>) {
     loop {
         streams.member.peers.changed.wait().await;
         update(&streams);
-    }
-}
-
-/// Once per second, sends a probe on each stream that this member has opened. Closes the streams on which no data has
-/// arrived for [`OUTSTANDING_MAX`] of these periods.
-pub async fn probe(streams: Rc<PeerStreams>) {
-    loop {
-        Timer::new(PROBE_PERIOD).await;
-        let now = nanos(streams.member.clock.begun.0.elapsed());
-        let is_silent = |outstanding: &Cell<u32>| outstanding.replace(outstanding.get() + 1) >= OUTSTANDING_MAX;
-        for peer in streams.member.peers.all().iter().filter(|peer| peer.is_connected() && !peer.runs_etcd()) {
-            if is_silent(&peer.outstanding) {
-                peer.silent.set(true);
-            } else {
-                peer.outbox.borrow_mut().ping(now);
-            }
-            peer.wake.notify();
-        }
-        for stream in streams.incoming.borrow().iter().filter(|stream| is_silent(&stream.outstanding)) {
-            stream.over.set(true);
-            stream.wake.notify();
-        }
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod admission;
 pub mod book;
 mod etcd;
+pub mod probes;
 pub mod send;
 pub mod snapshots;
 pub mod streams;

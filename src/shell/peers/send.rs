@@ -16,7 +16,7 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
 use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
-use super::{admission, etcd};
+use super::{admission, etcd, probes};
 use crate::config::url::Url;
 use crate::core::event::Standing;
 use crate::core::input::Input;
@@ -142,7 +142,8 @@ async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::R
     peer.set_connected(true);
     admission::send_generations(streams, peer);
     peer.announce_capacity(&streams.member.node.borrow());
-    Ok(pump(streams, peer, &mut stream, BytesMut::from(&rest[..])).await)
+    let sending = pump(streams, peer, &mut stream, BytesMut::from(&rest[..]));
+    Ok(or(sending, probes::find_dead_stream(streams, peer, url)).await)
 }
 
 /// Opens a stream. Also returns the bytes that followed the response to the handshake.
@@ -316,7 +317,9 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
         match outcome {
             Err(error) => return error,
             Ok(()) if peer.gone.get() => return io::Error::other("this member has closed the stream"),
-            Ok(()) if peer.silent.get() => return io::Error::new(io::ErrorKind::TimedOut, "it doesn't answer probes"),
+            Ok(()) if peer.silence.get() > dial::SILENCE_LIMIT => {
+                return io::Error::new(io::ErrorKind::TimedOut, "it doesn't answer probes");
+            }
             Ok(()) => {}
         }
     }
@@ -325,7 +328,7 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
 fn receive_pongs(streams: &PeerStreams, peer: &Peer, inbox: &mut BytesMut) -> io::Result<()> {
     while let Some(frame) = take_frame(inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
         let now = clock::monotonic();
-        peer.outstanding.set(0);
+        peer.silence.take();
         if let Frame::Pong(sent) = frame {
             let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
             peer.metrics.record_probe(took);

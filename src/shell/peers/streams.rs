@@ -9,6 +9,7 @@ use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use ringd_storage::ids::{ClusterId, MemberId};
@@ -34,8 +35,8 @@ pub struct IncomingStream {
     pub from: MemberId,
     /// Wakes the task of the stream, for example after `over` was set.
     pub wake: Notify,
-    /// Number of intervals between probes since the last received data.
-    pub outstanding: Cell<u32>,
+    /// See [`Peer::silence`](crate::shell::member::outboxes::Peer::silence).
+    pub silence: Cell<Duration>,
     /// Whether the task must close the stream: the member has opened a newer one, was removed or is silent, or this process
     /// is stopping.
     pub over: Cell<bool>,
@@ -130,8 +131,8 @@ impl PeerStreams {
     /// Registers a stream, and closes older streams of the same member.
     pub fn arrived(&self, from: MemberId) -> Rc<IncomingStream> {
         self.close_incoming(from);
-        let (wake, outstanding, over) = Default::default();
-        let stream = Rc::new(IncomingStream { from, wake, outstanding, over });
+        let (wake, silence, over) = Default::default();
+        let stream = Rc::new(IncomingStream { from, wake, silence, over });
         self.incoming.borrow_mut().push(Rc::clone(&stream));
         self.member.peers.has_incoming.set(true);
         stream
