@@ -413,10 +413,10 @@ fn a_member_that_lost_its_disk_ignores_a_leader_that_was_paused() {
         let standing = cluster.nodes[reporter].standing(MemberId::new(2));
         cluster.input(1, Input::PeerStanding { member: MemberId::new(reporter as u64 + 1), standing });
         tick_only(&mut cluster, [1, 1], 15);
-        cluster.put(0, 7, "/a", "old", None);
+        cluster.put(0, 7, "/b", "old", None);
         cluster.run();
         assert!(
-            cluster.nodes[0].is_leader() && cluster.value(0, "/a").is_none(),
+            cluster.nodes[0].is_leader() && cluster.value(0, "/b").is_none(),
             "an old leader has committed a write"
         );
     }

@@ -13,7 +13,7 @@ const CURRENT: FormatLevel = FormatLevel::CURRENT;
 
 impl TestCluster {
     /// Restarts the nodes as versions with these levels. Node 0 becomes the leader.
-    fn restart_as(&mut self, levels: &[FormatLevel]) {
+    pub(super) fn restart_as(&mut self, levels: &[FormatLevel]) {
         for (node, level) in levels.iter().enumerate() {
             self.replace(node, *level);
         }

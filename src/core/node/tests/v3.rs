@@ -266,8 +266,8 @@ fn a_single_member_renews_leases_immediately() {
 }
 
 #[test]
-fn renewals_that_were_lost_with_the_leader_are_repeated() {
-    let mut cluster = TestCluster::with_leader(3);
+fn only_renewals_are_repeated_while_a_member_is_older() {
+    let mut cluster = TestCluster::of_level(FormatLevel::LEVEL_6);
     let id = LeaseId::new(1);
     write(&mut cluster, 0, 0, Write::LeaseGrant { id, ttl: 60 }).unwrap();
     cluster.isolated.push(0);
