@@ -248,6 +248,12 @@ impl Node {
             && shared.is_only_voter()
     }
 
+    /// The term of an entry, or zero if the log doesn't have it.
+    #[doc(hidden)]
+    pub fn term_of(&self, index: RaftIndex) -> Term {
+        self.shared.replica.term_of(index)
+    }
+
     pub fn raft_status(&self) -> RaftStatus {
         self.shared.replica.status(self.shared.machine.applied)
     }

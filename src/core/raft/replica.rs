@@ -325,6 +325,10 @@ impl Replica {
         (Term::new(self.raw.raft.raft_log.last_term()), self.last_index())
     }
 
+    pub(crate) fn term_of(&self, index: RaftIndex) -> Term {
+        Term::new(self.raw.raft.raft_log.term(index.get()).unwrap_or(0))
+    }
+
     /// Whether the log has the entry at this position.
     pub(crate) fn has_entry(&self, (term, index): LogPosition) -> bool {
         self.raw.raft.raft_log.match_term(index.get(), term.get())

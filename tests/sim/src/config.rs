@@ -288,6 +288,7 @@ impl RunConfig {
                 .filter(|_| !replaces_etcd),
             format_level: match seed % 16 {
                 _ if replaces_etcd => FormatLevel::CURRENT,
+                11 => FormatLevel::LEVEL_6,
                 12 => FormatLevel::LEVEL_1,
                 13 => FormatLevel::LEVEL_2,
                 _ => FormatLevel::CURRENT,

@@ -5,6 +5,7 @@
 //! change is its replacement.
 
 use ringd_core::cluster::bootstrap::Decision;
+use ringd_core::input::Input;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
@@ -22,6 +23,8 @@ const ISOLATED_LEADER_PPM: u32 = 600_000;
 /// How many jumps of a clock in a million may be longer than any TTL.
 const LONG_JUMP_PPM: u32 = 300_000;
 
+/// How many kills in a million follow a handover, as after a signal.
+const PLANNED_STOP_PPM: u32 = 250_000;
 /// How many pauses in a million are aimed at the leader. The others affect a random host, which may be the leader, too.
 const PAUSED_LEADER_PPM: u32 = 500_000;
 /// After how many pauses in a million the network of the host returns later than its process.
@@ -134,6 +137,12 @@ impl Simulation {
                     self.crash(host, true);
                 }
             }
+            FaultKind::Kill if self.hosts[at].process.is_some() && self.fault_rng(kind).chance(PLANNED_STOP_PPM) => {
+                self.note(host, format_args!("is asked to stop"));
+                self.note_disturbance();
+                self.give_input(host, Input::TransferLeadership);
+                self.count(kind);
+            }
             FaultKind::Kill | FaultKind::PowerCut => {
                 if self.hosts[at].process.is_some() || self.runs_etcd(host) {
                     let effects = self.fault_rng(kind).below(60) as u32;
@@ -175,7 +184,9 @@ impl Simulation {
                 let host = leader.unwrap_or(host);
                 let at = usize::from(host);
                 let duration = self.fault_rng(kind).range(SECOND, 12 * SECOND);
-                self.host_faults[at].paused_until = self.now + duration;
+                // Events that wait for the end of a longer pause would otherwise stay behind.
+                let paused_until = &mut self.host_faults[at].paused_until;
+                *paused_until = (self.now + duration).max(*paused_until);
                 self.note_standstill(host, self.now + duration);
                 self.note(host, format_args!("is paused for {} ms", duration / MILLI));
                 if self.fault_rng(kind).chance(LATE_NETWORK_PPM) {
@@ -348,6 +359,9 @@ impl Simulation {
             *self.fault_rng(FaultKind::PowerCut) = rng;
         }
         self.end_process(host, if power { "loses power" } else { "is killed" });
+        if !power {
+            self.show_crash(host);
+        }
     }
 
     /// Ends the process after a disk error, as the real server does, and plans its restart.
@@ -363,7 +377,7 @@ impl Simulation {
         self.end_process(host, "has ended");
     }
 
-    fn end_process(&mut self, host: HostId, how: &str) {
+    pub(crate) fn end_process(&mut self, host: HostId, how: &str) {
         let at = usize::from(host);
         if !self.end_trial_process(host) && self.hosts[at].process.take().is_none() {
             return;

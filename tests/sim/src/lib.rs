@@ -9,6 +9,7 @@ pub mod disk;
 mod erasure;
 mod etcd;
 pub mod events;
+mod failover;
 pub mod faults;
 pub mod host;
 mod log_replay;

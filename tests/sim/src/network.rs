@@ -1,7 +1,7 @@
 //! The links between hosts. Each direction has its own state.
 //!
 //! A link keeps messages in order, as a stream does, except during the faults `Delay`, `Duplicate` and `Reorder`. A
-//! lost message doesn't affect the following ones. Forwarded proposals are never duplicated: streams don't duplicate,
+//! lost message doesn't affect the following ones. Proposals without numbers are never duplicated: streams don't duplicate,
 //! and members don't send them again.
 
 use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
@@ -179,7 +179,8 @@ impl Simulation {
             self.maybe_report_unreachable(from, MemberId::new(message.to));
             return;
         }
-        if !calm && !is_forwarded_proposal(&message) && self.fault_rng(FaultKind::Duplicate).chance(duplicate) {
+        let may_repeat = !is_forwarded_proposal(&message) || message.log_term != 0;
+        if !calm && may_repeat && self.fault_rng(FaultKind::Duplicate).chance(duplicate) {
             self.count(FaultKind::Duplicate);
             let at = self.arrival(from, to) + self.network.rng.below(5 * MILLI);
             self.queue.plan(at, SimEvent::Deliver(from, Box::new(message.clone())));

@@ -42,6 +42,8 @@ pub(crate) struct Progress {
 struct HostProgress {
     /// Until then, the host may refuse writes for lack of space.
     may_be_full_until: Nanos,
+    /// Until then, the transfer of a snapshot to the host may last.
+    receives_snapshot_until: Nanos,
     /// The members that didn't answer at the host's last tick.
     absent: Vec<MemberId>,
     /// The snapshot after which the host must catch up from the log.
@@ -194,6 +196,8 @@ impl Simulation {
     /// Check 3, when a leader begins to send a snapshot.
     pub(crate) fn check_transfer(&mut self, to: HostId, term: u64, index: RaftIndex) {
         let (at, now) = (usize::from(to), self.now);
+        self.progress.hosts[at].receives_snapshot_until = now + self.transfer_time_max() + SECOND;
+
         let receiver = self.hosts[at].incarnation;
         let earlier = self.progress.hosts[at].transfer.take().filter(|earlier| earlier.receiver == receiver);
         let unexplained = earlier
@@ -279,6 +283,12 @@ impl Simulation {
         let beside_log = DISK_STATES * state_bytes - state_bytes / 2 + (DISK_SEGMENTS - 1) * segment_bytes;
         let room = self.config.disk_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(beside_log));
         room.min(FOLLOWER_STATES * state_bytes + FOLLOWER_SEGMENTS * segment_bytes)
+    }
+
+    /// Whether the host's disk may be full, or the host is catching up with a snapshot.
+    pub(crate) fn lacks_space_or_log(&self, host: HostId) -> bool {
+        let progress = &self.progress.hosts[usize::from(host)];
+        self.now < progress.may_be_full_until.max(progress.receives_snapshot_until)
     }
 
     /// Reports a reason for which the host may need a further snapshot.

@@ -350,7 +350,9 @@ impl ScenarioRunner {
                 let cut = self.sim.network.new_cut();
                 for to in others {
                     self.sim.network.cut_link(from, to, cut);
-                    self.sim.network.cut_link(to, from, cut);
+                    if !words.iter().any(|word| word == "one-way") {
+                        self.sim.network.cut_link(to, from, cut);
+                    }
                 }
                 Ok(())
             }
@@ -527,7 +529,11 @@ impl ScenarioRunner {
                     ("torn", Surviving::Sector { offset, .. }) => u32::from(offset / 512 % 2 == 0) * u32::MAX,
                     _ => 0,
                 });
-                sim.kill(host);
+                sim.end_process(host, "loses power");
+            }
+            "hand-over" => {
+                sim.host_faults[at].manual_start = true;
+                sim.give_input(host, Input::TransferLeadership);
             }
             "stop" => {
                 sim.host_faults[at].manual_start = true;

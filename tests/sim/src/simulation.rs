@@ -27,6 +27,7 @@ use crate::disk::SimDisk;
 use crate::erasure::Secrets;
 use crate::etcd::Replacement;
 use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
+use crate::failover::Failovers;
 use crate::faults::HostFaults;
 use crate::host::{Host, HostConfig, StartFailure};
 use crate::log_replay::VisibleState;
@@ -106,6 +107,7 @@ pub struct Simulation {
     pub(crate) secrets: Secrets,
     pub(crate) side_files: SideFiles,
     pub(crate) progress: Progress,
+    pub(crate) failovers: Failovers,
     pub(crate) scenario_inbox: ScenarioInbox,
     pub checkers: Checkers,
     /// How often each kind of fault has happened.
@@ -178,6 +180,7 @@ impl Simulation {
             secrets: Secrets::default(),
             side_files: SideFiles::draw(seed, &config),
             progress: Progress::default(),
+            failovers: Failovers::default(),
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
             counts: [0; FAULT_KINDS.len()],
@@ -352,7 +355,7 @@ impl Simulation {
             }
             SimEvent::Unreachable(host, incarnation, member) => {
                 if self.is_running(host, incarnation) {
-                    self.give_input(host, Input::PeerUnreachable { member });
+                    self.report_unreachable(host, member);
                 }
             }
             SimEvent::Handshake(from, to) => self.handshake(from, to),
@@ -505,6 +508,7 @@ impl Simulation {
         self.checkers.deadlines.snapshot_loaded(self.now);
         self.observe_v2(host);
         self.observe_v3(host);
+        self.observe_proposals(host);
         self.queue.plan(self.now + self.rng.below(TICK), SimEvent::Tick(host, incarnation));
         for other in 0..self.hosts.len() as HostId {
             if other != host {
@@ -635,6 +639,7 @@ impl Simulation {
             self.write_side_files(host);
             self.advance_transfers(host);
             self.observe_progress(host);
+            self.observe_health(host);
             self.give_input(host, Input::Tick);
         }
     }

@@ -116,6 +116,7 @@ impl Simulation {
             return;
         }
         self.check_trial_turn(host);
+        self.check_failover(host, effects);
         for message in effects.messages.drain(..) {
             self.send(host, message);
             if self.crash_if_due(host) {
@@ -283,6 +284,7 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
+            Notice::NotLeading => self.host_faults[at].crash_after = Some((0, false)),
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { .. } => {
                 process.serves_clients = process.is_published;

@@ -3,6 +3,7 @@
 
 pub mod events;
 pub mod linear;
+pub(crate) mod proposals;
 pub mod revisions;
 pub mod state;
 pub mod ttl;

@@ -3,7 +3,7 @@
 //! Scenarios survive changes of the code, and seeds don't. So a mutation only has a seed if that proves a checker of the random
 //! runs, or if scenarios lack the steps.
 
-use ringd_storage::mutation::{Mutation, ProgressMutation, RejoinMutation};
+use ringd_storage::mutation::{FailoverMutation, Mutation, ProgressMutation, RejoinMutation};
 use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
 use ringsim::run::run;
 use ringsim::scenario::Scenario;
@@ -11,6 +11,7 @@ use ringsim::scenario::Scenario;
 const DAMAGED_DISKS: &str = include_str!("../../scenarios/damaged_disks.scenario");
 const DAMAGED_VALUES: &str = include_str!("../../scenarios/damaged_values.scenario");
 const DURABILITY: &str = include_str!("../../scenarios/durability.scenario");
+const FAILOVERS: &str = include_str!("../../scenarios/failovers.scenario");
 const GROWN_CLUSTERS: &str = include_str!("../../scenarios/grown_clusters.scenario");
 const REJOINS: &str = include_str!("../../scenarios/rejoins.scenario");
 const SNAPSHOTS: &str = include_str!("../../scenarios/snapshots.scenario");
@@ -121,6 +122,22 @@ impl Detection {
             RejoinMutation::AcceptCopy => ("copies_do_not_displace_a_member", " displaces it "),
         };
         Self { run: Run::Scenario(REJOINS, name), text }
+    }
+
+    pub const fn of_failover(mutation: FailoverMutation) -> Self {
+        const TWICE: &str = "a second time";
+        let (name, text) = match mutation {
+            FailoverMutation::IgnoreTerm => ("stopping_leader_loses_no_write", TWICE),
+            FailoverMutation::IgnoreNumbers => {
+                ("write_that_is_lost_with_a_link_is_repeated_in_its_order", "the answer is 100")
+            }
+            FailoverMutation::RepeatAtOnce => ("write_that_survives_its_leader_is_not_repeated", TWICE),
+            FailoverMutation::RepeatAfterSnapshot => ("write_that_a_snapshot_may_contain_is_not_repeated", TWICE),
+            FailoverMutation::RepeatNothing => {
+                ("writes_that_are_lost_with_the_leader_are_repeated", "which is healthy")
+            }
+        };
+        Self { run: Run::Scenario(FAILOVERS, name), text }
     }
 
     /// Performs the run, and returns the message of its failure if that is the expected one.

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use ringd_storage::mutation::{MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
+use ringd_storage::mutation::{FailoverMutation, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
 use ringsim::run::{fault_names, run, shrink};
 
 use crate::detections::{Detection, Run};
@@ -13,11 +13,10 @@ fn search_hint(mutation: impl Debug) -> String {
     )
 }
 
-#[test]
-fn all_mutations_are_found() {
+fn assert_found<M: Copy + Debug>(mutations: &[M], turn_on: fn(Option<M>), detection_of: fn(M) -> Detection) {
     let mut missed = Vec::new();
-    for mutation in MUTATIONS {
-        let detection = Detection::of(mutation);
+    for &mutation in mutations {
+        let detection = detection_of(mutation);
         turn_on(Some(mutation));
         let failure = detection.failure();
         turn_on(None);
@@ -38,23 +37,23 @@ fn all_mutations_are_found() {
 }
 
 #[test]
+fn all_mutations_are_found() {
+    assert_found(&MUTATIONS, turn_on, Detection::of);
+}
+
+#[test]
 fn all_losses_of_progress_are_found() {
-    for mutation in ProgressMutation::ALL {
-        ProgressMutation::turn_on(Some(mutation));
-        let failure = Detection::of_progress(mutation).failure();
-        ProgressMutation::turn_on(None);
-        assert!(failure.is_some(), "{mutation:?} isn't found; {}", search_hint(mutation));
-    }
+    assert_found(&ProgressMutation::ALL, ProgressMutation::turn_on, Detection::of_progress);
 }
 
 #[test]
 fn all_unsafe_rejoins_are_found() {
-    for mutation in RejoinMutation::ALL {
-        RejoinMutation::turn_on(Some(mutation));
-        let failure = Detection::of_rejoin(mutation).failure();
-        RejoinMutation::turn_on(None);
-        assert!(failure.is_some(), "{mutation:?} isn't found by its scenario");
-    }
+    assert_found(&RejoinMutation::ALL, RejoinMutation::turn_on, Detection::of_rejoin);
+}
+
+#[test]
+fn all_wrong_repetitions_are_found() {
+    assert_found(&FailoverMutation::ALL, FailoverMutation::turn_on, Detection::of_failover);
 }
 
 #[test]

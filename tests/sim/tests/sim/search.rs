@@ -9,9 +9,11 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use ringd_core::state::memory_quota::MemoryCapacity;
-use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
+use ringd_storage::mutation::{
+    CAN_BREAK, FailoverMutation, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on,
+};
 use ringd_storage::payload::FormatLevel;
-use ringsim::config::{FIRST_TAKEOVER_SEED, FaultKind, RunConfig};
+use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind, RunConfig};
 use ringsim::marks::Mark;
 use ringsim::run::run_with_marks;
 
@@ -66,7 +68,7 @@ fn seeds(mutation: Mutation) -> Option<Range<u64>> {
 /// Describes the first run that fails with a mutation, which must be on.
 fn find_mutation(mutation: Mutation) -> Option<String> {
     let stored = Detection::of(mutation);
-    let Some(mut seeds) = seeds(mutation) else { return stored.failure().map(|_| "its scenario".to_owned()) };
+    let Some(seeds) = seeds(mutation) else { return stored.failure().map(|_| "its scenario".to_owned()) };
 
     let (disabled, text) = match stored.run {
         Run::Seed(_, disabled) => (disabled, stored.text),
@@ -74,6 +76,11 @@ fn find_mutation(mutation: Mutation) -> Option<String> {
         _ if mutation == Mutation::VoteAfterForgetting => (0, " votes "),
         _ => (0, ""),
     };
+    first_failure(seeds, disabled, text)
+}
+
+/// Describes the first run whose failure has this text.
+fn first_failure(mut seeds: impl Iterator<Item = u64>, disabled: DisabledFaults, text: &'static str) -> Option<String> {
     seeds.find_map(|seed| {
         let what = Detection { run: Run::Seed(seed, disabled), text }.failure()?;
         Some(format!("seed {seed}: {what:.120}"))
@@ -94,10 +101,7 @@ fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
         }
     };
     let text = stored.text;
-    (1000..3000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))).find_map(|seed| {
-        let what = Detection { run: Run::Seed(seed, 0), text }.failure()?;
-        Some(format!("seed {seed}: {what:.120}"))
-    })
+    first_failure((1000..3000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))), 0, text)
 }
 
 fn loses_disks(config: &RunConfig) -> bool {
@@ -111,10 +115,16 @@ fn find_unsafe_rejoin(mutation: RejoinMutation) -> Option<String> {
         RejoinMutation::AcceptOldDirectory => "serves with an old directory",
         _ => Detection::of_rejoin(mutation).text,
     };
-    (1..2000).filter(|seed| loses_disks(&RunConfig::draw(*seed, 0))).find_map(|seed| {
-        let what = Detection { run: Run::Seed(seed, 0), text }.failure()?;
-        Some(format!("seed {seed}: {what:.120}"))
-    })
+    first_failure((1..2000).filter(|seed| loses_disks(&RunConfig::draw(*seed, 0))), 0, text)
+}
+
+/// Like [`find_mutation`].
+fn find_wrong_repetition(mutation: FailoverMutation) -> Option<String> {
+    let text = match mutation {
+        FailoverMutation::IgnoreNumbers => "after a later one",
+        _ => Detection::of_failover(mutation).text,
+    };
+    first_failure(1..1000, 0, text)
 }
 
 fn find_mark((mark, seeds, is_possible): MarkSearch) -> Option<String> {
@@ -154,6 +164,11 @@ fn main() -> ExitCode {
         search(format!("{mutation:?}"), &|| find_unsafe_rejoin(mutation));
     }
     RejoinMutation::turn_on(None);
+    for mutation in FailoverMutation::ALL {
+        FailoverMutation::turn_on(Some(mutation));
+        search(format!("{mutation:?}"), &|| find_wrong_repetition(mutation));
+    }
+    FailoverMutation::turn_on(None);
     for mark in MARK_SEARCHES {
         search(format!("{:?}", mark.0), &|| find_mark(mark.clone()));
     }

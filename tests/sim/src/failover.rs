@@ -1,0 +1,141 @@
+//! Checks that the clients of healthy members don't notice the loss of a leader: none of their requests fails, and none is applied twice
+//! or out of order.
+//!
+//! A member is healthy if it belongs to a connected majority without faults of its own. Any other member may crash, pause, stop or be
+//! cut off, and single messages may be lost. Nothing is promised while a leader is sick but still heard.
+
+use ringd_core::effects::Effects;
+use ringd_core::event::{ProposalFailure, ProposalOutcome, ProposalResponse};
+use ringd_core::input::Input;
+use ringd_core::raft::entries::Append;
+use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::log::record::{EntryKind, EntryRef, Record};
+use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::{FormatLevel, ProposalId, codec};
+
+use crate::check::proposals::ProposalChecker;
+use crate::events::{HostId, SimEvent};
+use crate::simulation::{FailureClass, HOSTS_MAX, Simulation, TICK};
+
+#[derive(Default)]
+pub(crate) struct Failovers {
+    proposals: ProposalChecker,
+    /// The first sequence number of each host's process.
+    first_seq: [u64; HOSTS_MAX],
+    /// For how many ticks each host has been healthy.
+    healthy_ticks: [u64; HOSTS_MAX],
+}
+
+impl Simulation {
+    /// Called before the first turn of a process.
+    pub(crate) fn observe_proposals(&mut self, host: HostId) {
+        let node = self.node(host).expect("the process is running");
+        self.failovers.first_seq[usize::from(host)] = node.proposals_settled().1;
+        self.failovers.healthy_ticks[usize::from(host)] = 0;
+    }
+
+    /// Lets the other hosts see that the streams of this one have ended.
+    pub(crate) fn show_crash(&mut self, host: HostId) {
+        let member = self.hosts[usize::from(host)].id;
+        for other in (0..self.hosts.len() as HostId).filter(|other| *other != host) {
+            let (at, incarnation) = (self.arrival(host, other), self.hosts[usize::from(other)].incarnation);
+            self.queue.plan(at, SimEvent::Unreachable(other, incarnation, member));
+        }
+    }
+
+    /// Reports a broken stream, and the failure of the next attempt to connect. A firewall looks like a crash.
+    pub(crate) fn report_unreachable(&mut self, host: HostId, member: MemberId) {
+        self.give_input(host, Input::PeerUnreachable { member });
+
+        let is_down = |other| self.node(other).is_none() && !self.runs_etcd(other);
+        if self.host_of(member).is_some_and(|other| is_down(other) || self.are_separated(host, other)) {
+            self.give_input(host, Input::PeerGone { member });
+        }
+    }
+
+    fn are_separated(&self, one: HostId, other: HostId) -> bool {
+        self.network.is_cut(one, other) && self.network.is_cut(other, one)
+    }
+
+    /// Called at each tick of a host.
+    pub(crate) fn observe_health(&mut self, host: HostId) {
+        let hosts = 0..self.hosts.len() as HostId;
+        let is_linked = |one, other| !self.network.is_cut(one, other) && !self.network.is_cut(other, one);
+        let (group, others): (Vec<_>, Vec<_>) =
+            hosts.partition(|other| is_linked(host, *other) && self.has_no_fault(*other));
+
+        let has_majority = |member: &HostId| {
+            let (voters, _) = self.node(*member).expect("the process is running").configuration();
+            let is_voter = |other: HostId| voters.contains(&self.hosts[usize::from(other)].id);
+            group.iter().filter(|other| is_linked(*member, **other) && is_voter(**other)).count() > voters.len() / 2
+        };
+        let is_sick_leader = |other: &HostId| {
+            let is_heard = !self.is_paused(*other) && group.iter().any(|member| !self.network.is_cut(*other, *member));
+            is_heard && self.node(*other).is_some_and(|node| node.is_leader())
+        };
+
+        let is_healthy = group.contains(&host) && group.iter().all(has_majority) && !others.iter().any(is_sick_leader);
+        let ticks = &mut self.failovers.healthy_ticks[usize::from(host)];
+        *ticks = if is_healthy { *ticks + 1 } else { 0 };
+    }
+
+    fn has_no_fault(&self, host: HostId) -> bool {
+        let faults = &self.host_faults[usize::from(host)];
+        let Some(process) = &self.hosts[usize::from(host)].process else { return false };
+        let node = &process.node;
+
+        // A pause has no ticks, so it counts for one more.
+        let ended_at = faults.slow_until.max(faults.paused_until + TICK);
+        let is_stalled = process.sync_duration(self.now).is_some_and(|lasts| lasts > TICK);
+        // A member may be the last to learn of its removal.
+        let mut nodes = (0..self.hosts.len() as HostId).filter_map(|other| self.node(other));
+        let is_removed = nodes.any(|other| other.members().is_removed(node.config().id));
+        let has_its_data = !node.may_have_forgotten() && !node.is_blocked() && node.damaged_values() == 0;
+        process.serves_clients
+            && node.format_level() >= FormatLevel::LEVEL_7
+            && self.now > ended_at
+            && has_its_data
+            && !is_stalled
+            && !is_removed
+            && !self.held_reads.contains(&host)
+            && !self.lacks_space_or_log(host)
+    }
+
+    /// Checks the effects of a turn.
+    pub(crate) fn check_failover(&mut self, host: HostId, effects: &Effects) {
+        let at = usize::from(host);
+        let node = &self.hosts[at].process.as_ref().expect("the process is running").node;
+        let Failovers { proposals, first_seq, healthy_ticks } = &mut self.failovers;
+
+        let is_numbered = node.format_level() >= FormatLevel::LEVEL_7;
+        proposals.proposes((self.hosts[at].id.get(), first_seq[at]), node.proposals_settled().1, is_numbered);
+        for record in effects.appends.iter().flat_map(Append::records) {
+            let Record::Entry(entry) = record else { continue };
+            let proposal = proposal_in(entry).map(|(id, is_renewal)| ((id.origin.get(), id.seq), is_renewal));
+            proposals.appends((entry.index.get(), entry.term.get()), proposal);
+        }
+        let verdict = proposals.applies(node.applied().get(), |index| node.term_of(RaftIndex::new(index)).get());
+
+        let has_failed = |ProposalResponse { outcome, .. }: &ProposalResponse| {
+            matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed))
+        };
+        // Requests expire at the tick after their timeout.
+        let is_healthy = healthy_ticks[at] > node.config().request_timeout_ticks + 1;
+        if is_healthy && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty()) {
+            self.fail(FailureClass::Liveness, format!("a request fails at host {host}, which is healthy"));
+        }
+        self.fail_on_error(verdict);
+    }
+}
+
+/// The proposal in an entry, and whether it renews a lease.
+fn proposal_in(entry: EntryRef<'_>) -> Option<(ProposalId, bool)> {
+    if entry.kind != EntryKind::Normal {
+        return Some((codec::decode(entry.context).ok()?, false));
+    }
+
+    let Proposal { id, command, .. } = Proposal::decode(entry.data).ok()?;
+    let (Command::V3(write) | Command::V3By { write, .. }) = command else { return Some((id, false)) };
+    Some((id, matches!(write, Write::LeaseRenew { .. })))
+}
