@@ -155,7 +155,8 @@ pub struct Replica {
     ticks: u64,
     /// Number of ticks for which a candidate still waits for the disks of other members; see [`Replica::waits_for_disks`].
     vote_sync_ticks: usize,
-    early_election: Option<elections::EarlyElection>,
+    /// The term in which this member has left an election to a rival, until there is a leader.
+    gave_way_in: Option<u64>,
 }
 
 /// The restriction for the votes of a member that may have lost acknowledged entries ([`crate::raft::vote_guard`]).
@@ -227,7 +228,7 @@ impl Replica {
             election_ticks: start.election_ticks,
             ticks: 0,
             vote_sync_ticks: 0,
-            early_election: None,
+            gave_way_in: None,
         };
         replica.set_election_timeout();
         Ok(replica)
@@ -241,8 +242,10 @@ impl Replica {
             return;
         }
         self.hasten_first_election();
-        self.continue_early_election();
+        self.repeat_vote_requests();
+
         let raft = &self.raw.raft;
+        self.gave_way_in.take_if(|_| raft.leader_id != 0);
         let is_election_due = raft.state != StateRole::Leader
             && raft.promotable()
             && raft.election_elapsed + 1 >= raft.randomized_election_timeout();

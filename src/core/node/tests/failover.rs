@@ -214,6 +214,19 @@ fn the_longer_log_wins_whichever_follower_notices_the_crash_first() {
 }
 
 #[test]
+fn a_lost_request_for_a_vote_costs_one_tick() {
+    for kind in [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote] {
+        let mut cluster = TestCluster::of_three();
+        cluster.isolated.push(0);
+        (1..3).for_each(|node| cluster.input(node, LEADER_GONE));
+        cluster.run_until(|cluster| cluster.messages.iter().any(|message| message.get_msg_type() == kind));
+        cluster.messages.clear();
+        cluster.tick(1);
+        assert!(cluster.nodes[1].is_leader(), "{kind:?}");
+    }
+}
+
+#[test]
 fn one_follower_that_misses_the_leader_causes_no_election() {
     let mut cluster = TestCluster::of_three();
     let term = cluster.nodes[0].term();

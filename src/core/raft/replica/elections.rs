@@ -12,7 +12,7 @@ use ringd_storage::mix::splitmix;
 
 use super::Replica;
 use crate::cluster::membership::BOOTSTRAP_TERM;
-use crate::raft::message::PeerMessage;
+use crate::raft::message::{MessageType, PeerMessage};
 
 /// The range of random election timeouts, as a percentage of the configured timeout of T ticks. Elections start after T + 1
 /// ticks at the earliest, and after T + 40 % at the latest.
@@ -24,14 +24,6 @@ const ELECTION_SPREAD_PERCENT: usize = 40;
 /// Maximum number of election timeouts for which a candidate waits for the disks of other members.
 const VOTE_TIMEOUTS_MAX: usize = 4;
 
-/// An election that repeats its pre-vote at each tick, because the other members may notice the crash a little later.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct EarlyElection {
-    /// The term of the lost leader.
-    term: u64,
-    last_tick: u64,
-}
-
 impl Replica {
     /// Reports that the process of another member has probably ended.
     pub(crate) fn member_gone(&mut self, member: MemberId) {
@@ -40,23 +32,31 @@ impl Replica {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && raft.leader_id == member.get() {
             raft.leader_id = 0;
-            let last_tick = self.ticks + self.election_ticks as u64;
-            self.early_election = Some(EarlyElection { term: raft.term, last_tick });
-            self.continue_early_election();
+            if raft.promotable() {
+                self.campaign();
+            }
         }
     }
 
-    pub(super) fn continue_early_election(&mut self) {
+    /// Asks the voters again that haven't answered. They may have noticed a crash a little later, or have had no connection.
+    pub(super) fn repeat_vote_requests(&mut self) {
         let raft = &self.raw.raft;
-        self.early_election
-            .take_if(|early| raft.leader_id != 0 || raft.term != early.term || self.ticks > early.last_tick);
-        if self.early_election.is_some() && raft.promotable() {
-            self.campaign();
-        }
+        let (msg_type, term) = match raft.state {
+            StateRole::PreCandidate if self.may_campaign() => (MessageType::MsgRequestPreVote, raft.term + 1),
+            StateRole::Candidate if self.may_campaign() => (MessageType::MsgRequestVote, raft.term),
+            _ => return,
+        };
+
+        let (log_term, index) = (raft.raft_log.last_term(), raft.raft_log.last_index());
+        let request = PeerMessage { msg_type, from: raft.id, term, log_term, index, ..PeerMessage::default() };
+        let silent: Vec<_> = self.voters().filter(|voter| !raft.prs().votes().contains_key(&voter.get())).collect();
+        // Unlike the outbox, these messages wait until the term is durable.
+        self.raw.raft.msgs.extend(silent.into_iter().map(|to| PeerMessage { to: to.get(), ..request.clone() }));
     }
 
     /// Decides between two simultaneous pre-votes. Both would succeed, and the split vote would cost an election timeout. The rival's
-    /// request arrives before its consent, so the member with the shorter log or the higher ID can give way in time.
+    /// request arrives before its consent, so the member with the shorter log or the higher ID can give way in time. It does so
+    /// once, because the rival may be unable to win.
     pub(super) fn meet_rival(&mut self, request: &PeerMessage) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::PreCandidate || request.term != raft.term + 1 {
@@ -65,12 +65,12 @@ impl Replica {
 
         let (own, theirs) =
             ((raft.raft_log.last_term(), raft.raft_log.last_index()), (request.log_term, request.index));
-        if (theirs, Reverse(request.from)) > (own, Reverse(raft.id)) {
+        if (theirs, Reverse(request.from)) > (own, Reverse(raft.id)) && self.gave_way_in != Some(raft.term) {
             raft.become_follower(raft.term, 0);
-            self.early_election = None;
+            self.gave_way_in = Some(raft.term);
         } else if theirs < own {
             // The rival can't win, and may have ignored this member while it trusted the leader.
-            self.continue_early_election();
+            self.repeat_vote_requests();
         }
     }
 
