@@ -4,8 +4,8 @@
 //! Invariants:
 //! 1. A read only takes part in a round that starts after its arrival (raft paper, section 8).
 //! 2. At most one round is in progress. A round may be lost unnoticed, and is therefore repeated after
-//!    [`RETRY_TICKS`]. Each further repetition waits twice as long: only the response to the latest attempt counts, so with a
-//!    fixed delay, a slow round might never complete.
+//!    [`RETRY_TICKS`]. The response to any attempt counts, so a slow round completes, too. Each attempt has its own context, because
+//!    raft would take old confirmations for new ones.
 //! 3. Each read leaves exactly once, either ready or failed.
 
 use std::collections::VecDeque;
@@ -19,10 +19,10 @@ const RETRY_TICKS: u64 = 5;
 
 #[derive(Debug)]
 struct Round<T> {
-    id: u64,
+    /// The number of the first attempt.
+    first_id: u64,
+    /// The tick of the last attempt.
     started_at: u64,
-    /// Number of ticks after which the round is repeated.
-    patience: u64,
     reads: Vec<(T, u64)>,
 }
 
@@ -66,33 +66,17 @@ impl<T> Reads<T> {
     /// Starts or repeats a round if one is due, and returns its context.
     pub fn begin_round(&mut self, tick: u64) -> Option<Vec<u8>> {
         match &mut self.round {
-            Some(round) if tick.saturating_sub(round.started_at) < round.patience => return None,
-            Some(round) => {
-                // Further reads can take part in the repeated round, because they have arrived before it.
-                round.reads.append(&mut self.waiting);
-                round.started_at = tick;
-                round.patience *= 2;
-            }
+            Some(round) if tick.saturating_sub(round.started_at) < RETRY_TICKS => return None,
+            Some(round) => round.started_at = tick,
             None if self.waiting.is_empty() => return None,
             None => {
-                self.round = Some(Round {
-                    id: 0,
-                    started_at: tick,
-                    patience: RETRY_TICKS,
-                    reads: std::mem::take(&mut self.waiting),
-                });
+                let reads = std::mem::take(&mut self.waiting);
+                self.round = Some(Round { first_id: self.next_id + 1, started_at: tick, reads });
             }
         }
 
         self.next_id += 1;
-        let round = self.round.as_mut().expect("the round was set above");
-        debug_assert!(round.id < self.next_id, "invariant 2: the response to an earlier attempt doesn't count");
-        debug_assert!(
-            self.waiting.is_empty() && !round.reads.is_empty(),
-            "invariant 3: the reads have moved to the round"
-        );
-        round.id = self.next_id;
-        Some([self.member.get().to_le_bytes(), round.id.to_le_bytes()].concat())
+        Some([self.member.get().to_le_bytes(), self.next_id.to_le_bytes()].concat())
     }
 
     /// Gives up the round in progress, which is probably lost. Its reads take part in the next one.
@@ -107,7 +91,7 @@ impl<T> Reads<T> {
         let Some((member, id)) = context.split_first_chunk::<8>() else { return };
         let Ok(id) = <[u8; 8]>::try_from(id).map(u64::from_le_bytes) else { return };
         let is_own = u64::from_le_bytes(*member) == self.member.get();
-        if is_own && self.round.as_ref().is_some_and(|round| round.id == id) {
+        if is_own && self.round.as_ref().is_some_and(|round| (round.first_id..=self.next_id).contains(&id)) {
             let round = self.round.take().expect("the round was checked above");
             self.confirmed.push_back((index, round.reads));
         }
@@ -172,19 +156,21 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_round_is_repeated_and_its_late_response_ignored() {
+    fn a_late_response_confirms_only_the_reads_from_before_the_first_attempt() {
         let mut reads = reads();
         reads.push(token(1), 0);
-        let lost = reads.begin_round(0).unwrap();
-        let again = reads.begin_round(RETRY_TICKS).unwrap();
-        assert_ne!(lost, again);
-        reads.confirmed(&lost, RaftIndex::new(1));
+        let late = reads.begin_round(0).unwrap();
+        reads.push(token(2), 0);
+        let [again, last] = [1, 2].map(|attempt| reads.begin_round(attempt * RETRY_TICKS).unwrap());
+        assert_ne!(late, again);
+
         let mut ready = Vec::new();
-        reads.applied(RaftIndex::new(9), &mut ready);
-        assert!(ready.is_empty());
-        reads.confirmed(&again, RaftIndex::new(1));
-        reads.applied(RaftIndex::new(9), &mut ready);
-        assert_eq!(ready, [token(1)]);
+        for context in [late, again, last] {
+            reads.confirmed(&context, RaftIndex::new(1));
+            reads.applied(RaftIndex::new(9), &mut ready);
+            assert_eq!(ready, [token(1)]);
+            reads.begin_round(2 * RETRY_TICKS);
+        }
     }
 
     #[test]
