@@ -1,5 +1,5 @@
 //! A disk for tests of power cuts: a file system on a loop device, whose backing file this process serves by FUSE. The process
-//! records which sectors were flushed, and can cut the power, make flushes slow, or fail with EIO.
+//! records which sectors were flushed, and can cut the power, make flushes slow, limit the speed, or fail with EIO.
 //! Needs root, /dev/fuse, losetup, mkfs.ext4 and mount.
 //!
 //! After a power cut, a sector has its flushed content or any version written since. The version of each sector is
@@ -16,8 +16,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
+    InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
+    Request, WriteFlags,
 };
+
+use crate::throttle::{DiskSpeed, Throttle};
 
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
@@ -27,6 +30,8 @@ const IMAGE_BYTES: usize = 208 << 20;
 const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
 /// A slow flush checks at this interval whether [`DiskImage::flush_time`] has been reduced.
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// The number of transfers that can overlap on a disk with a [`DiskSpeed`].
+const TRANSFERS_MAX: u16 = 256;
 const FILE: INodeNo = INodeNo(2);
 const FILE_NAME: &str = "disk";
 
@@ -76,6 +81,7 @@ pub struct DiskImage {
     pub fails_reads: bool,
     /// Whether writes and flushes fail with EIO.
     pub fails_writes: bool,
+    throttle: Option<Throttle>,
 }
 
 pub type SharedImage = Arc<Mutex<DiskImage>>;
@@ -98,6 +104,7 @@ impl DiskImage {
             flush_time: Duration::ZERO,
             fails_reads: false,
             fails_writes: false,
+            throttle: None,
         }
     }
 
@@ -146,6 +153,14 @@ impl DiskImage {
         self.generation += 1;
     }
 
+    /// Calls `complete` as soon as the speed of the disk permits.
+    fn transfer(&mut self, bytes: u32, complete: impl FnOnce() + Send + 'static) {
+        match &mut self.throttle {
+            Some(throttle) => throttle.transfer(bytes, complete),
+            None => complete(),
+        }
+    }
+
     /// Whether this file handle may write and flush.
     fn is_valid(&self, handle: FileHandle) -> bool {
         self.has_power && !self.fails_writes && handle.0 == self.generation
@@ -187,6 +202,12 @@ fn attributes(node: INodeNo, image: &SharedImage) -> FileAttr {
 }
 
 impl Filesystem for ImageFileSystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        // These settings only affect a loop device with direct I/O.
+        config.set_max_background(TRANSFERS_MAX).expect("a limit above zero");
+        config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).map_err(|_| std::io::ErrorKind::Unsupported.into())
+    }
+
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if name == FILE_NAME {
             reply.entry(&ATTRIBUTE_TTL, &attributes(FILE, &self.0), Generation(0));
@@ -215,13 +236,14 @@ impl Filesystem for ImageFileSystem {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let image = lock(&self.0);
+        let mut image = lock(&self.0);
         if image.fails_reads {
             return reply.error(Errno::EIO);
         }
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(image.current.len());
         let to = (from + size as usize).min(image.current.len());
-        reply.data(&image.current[from..to]);
+        let data = image.current[from..to].to_vec();
+        image.transfer(size, move || reply.data(&data));
     }
 
     fn write(
@@ -242,7 +264,8 @@ impl Filesystem for ImageFileSystem {
             return reply.error(Errno::EIO);
         }
         image.write(at, data);
-        reply.written(u32::try_from(data.len()).expect("FUSE writes are small"));
+        let bytes = u32::try_from(data.len()).expect("FUSE writes are small");
+        image.transfer(bytes, move || reply.written(bytes));
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -325,6 +348,26 @@ impl TestDisk {
 
         self.power_on();
         self
+    }
+
+    /// Creates a disk like the network disks of clouds: each transfer takes time, and there is no write cache to flush.
+    pub fn with_speed(bytes: usize, speed: DiskSpeed) -> Self {
+        // Otherwise, the kernel would initialize the inodes in the background, which takes a part of the speed.
+        let disk = Self::formatted(
+            &["mkfs.ext4", "-q", "-F", "-N", "8192", "-E", "lazy_itable_init=0,lazy_journal_init=1"],
+            bytes,
+            SECTOR,
+        );
+        // Without direct I/O, a loop device has one transfer at a time.
+        run("losetup", &["--direct-io=on", disk.device.as_ref().expect("a loop device")]).expect("direct I/O");
+        disk.announce_cache(false);
+
+        let mut image = lock(&disk.image);
+        image.flush();
+        image.has_cache = false;
+        image.throttle = Some(Throttle::new(speed));
+        drop(image);
+        disk
     }
 
     /// Tells the kernel whether the loop device has a write cache. The setting outlives the use of the device.
