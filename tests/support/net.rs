@@ -13,6 +13,8 @@ use crate::free_port;
 
 /// The difference between the first and the second address of a member.
 const SECOND_ADDRESS_OFFSET: u32 = 100;
+/// The device that [`Links`](crate::Links) adds to each namespace.
+pub(crate) const PEER_DEVICE: &str = "peers";
 
 pub struct TestNetwork {
     /// `None` on loopback.
@@ -86,22 +88,39 @@ impl TestNetwork {
     /// Listens on a free port of a member's address. Disconnecting the member also affects this port.
     pub fn listen(&self, member: usize) -> TcpListener {
         let port = free_port();
-        let listen = || {
+        self.within(member, || TcpListener::bind((self.address(member), port)).expect("a free port"))
+    }
+
+    /// Calls `open` in the namespace of a member. The socket or device that it opens stays there.
+    pub(crate) fn within<T: Send>(&self, member: usize, open: impl FnOnce() -> T + Send) -> T {
+        let enter_and_open = || {
             if let Some(namespaces) = &self.namespaces {
                 let file = std::fs::File::open(format!("/run/netns/{}", namespaces.name(member))).expect("a namespace");
                 move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("a namespace");
             }
-            TcpListener::bind((self.address(member), port)).expect("a free port")
+            open()
         };
-        // Only this thread enters the namespace. The socket stays there.
-        std::thread::scope(|scope| scope.spawn(listen).join().expect("a listener"))
+        // Only this thread enters the namespace.
+        std::thread::scope(|scope| scope.spawn(enter_and_open).join().expect("a socket or a device"))
+    }
+
+    fn namespaces(&self) -> &Namespaces {
+        self.namespaces.as_ref().expect("a change of the network needs `with_network`")
+    }
+
+    pub(crate) fn members(&self) -> usize {
+        self.namespaces().members
+    }
+
+    /// Runs `ip` in the namespace of a member.
+    pub(crate) fn configure(&self, member: usize, args: &str) {
+        assert!(ip(&format!("-n {} {args}", self.namespaces().name(member))), "`ip {args}` has failed");
     }
 
     /// Gives a member a second address and returns it.
     pub fn add_address(&self, member: usize) -> IpAddr {
-        let namespaces = self.namespaces.as_ref().expect("a second address needs `with_network`");
-        let address = Ipv4Addr::from_bits(namespaces.address(member).to_bits() + SECOND_ADDRESS_OFFSET);
-        assert!(ip(&format!("-n {} addr add {address}/24 dev eth0", namespaces.name(member))), "a second address");
+        let address = Ipv4Addr::from_bits(self.namespaces().address(member).to_bits() + SECOND_ADDRESS_OFFSET);
+        self.configure(member, &format!("addr add {address}/24 dev eth0"));
         address.into()
     }
 
@@ -116,9 +135,7 @@ impl TestNetwork {
     }
 
     fn change_route(&self, action: &str, from: usize, to: usize) {
-        let namespaces = self.namespaces.as_ref().expect("disconnecting members needs `with_network`");
-        let (name, address) = (namespaces.name(from), namespaces.address(to));
-        assert!(ip(&format!("-n {name} route {action} blackhole {address}/32")), "a blackhole route");
+        self.configure(from, &format!("route {action} blackhole {}/32", self.address(to)));
     }
 }
 
@@ -158,6 +175,8 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         for member in 0..self.members {
+            // The reader of this device would keep the namespace alive.
+            ip(&format!("-n {} link del {PEER_DEVICE}", self.name(member)));
             ip(&format!("netns del {}", self.name(member)));
         }
         ip(&format!("link del {}", self.bridge()));
