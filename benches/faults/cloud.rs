@@ -1,0 +1,62 @@
+//! Three members on simulated cloud disks and links. Uses only the v3 API, because current versions of etcd have no other.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ringd_messages::v3::{Method, RangeRequest, RangeResponse, StatusResponse};
+use ringd_testkit::bench::cluster::MEMBERS;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::disk::TestDisk;
+use ringd_testkit::v3::{FailoverClient, range_request};
+use ringd_testkit::{DiskSpeed, Links, wait_for};
+
+const DISK_BYTES: usize = 2 << 30;
+const DISK_SPEED: DiskSpeed =
+    DiskSpeed { latency: Duration::from_millis(2), transfers_per_second: 3000, bytes_per_second: 125_000_000 };
+/// A new member still prepares log files after it has begun to serve.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+
+pub struct Cloud {
+    /// The first field, so that the processes end before their disks.
+    pub cluster: Cluster,
+    pub links: Links,
+    _disks: [TestDisk; MEMBERS],
+}
+
+impl Cloud {
+    pub fn start(program: &Path, round_trip: Duration) -> Self {
+        let disks = [(); MEMBERS].map(|()| TestDisk::with_speed(DISK_BYTES, DISK_SPEED));
+        let mut cluster = Cluster::new(MEMBERS, &[]).with_elections().with_network();
+        let links = Links::new(&cluster.net, round_trip);
+
+        let initial = cluster.initial(&cluster.all());
+        for (member, disk) in disks.iter().enumerate() {
+            cluster.nodes[member].program = program.to_owned();
+            cluster.nodes[member].data_dir = disk.mount.join("data");
+            cluster.spawn(member, &initial, &[]);
+        }
+
+        let cloud = Self { cluster, links, _disks: disks };
+        (0..MEMBERS).for_each(|member| cloud.wait_until_served(member));
+        std::thread::sleep(SETTLING_TIME);
+        cloud
+    }
+
+    pub fn wait_until_served(&self, member: usize) {
+        self.read(member, &range_request("ready", ""));
+    }
+
+    /// Waits until a member answers a read.
+    pub fn read(&self, member: usize, request: &RangeRequest) -> RangeResponse {
+        let mut client = FailoverClient::new(&[self.cluster.nodes[member].address()], 0);
+        wait_for(&format!("m{member} to serve"), || {
+            assert!(!self.cluster.server(member).has_exited(), "m{member} has exited");
+            client.call(request)
+        })
+    }
+
+    pub fn term(&self, member: usize) -> u64 {
+        let status: StatusResponse = self.cluster.grpc(member).call_empty(Method::Status, &[]).expect("a status");
+        status.raft_term
+    }
+}

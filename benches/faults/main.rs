@@ -1,0 +1,112 @@
+//! Measures what the clients of two members notice of a fault of the third, on simulated cloud disks and links. Compares ringd and etcd.
+//!
+//! `cargo bench --bench faults` needs root, takes about six minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
+
+#![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
+
+mod cloud;
+mod history;
+mod load;
+mod measure;
+mod rows;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use clap::builder::PossibleValuesParser;
+use ringd_testkit::bench::servers::Programs;
+use ringd_testkit::bench::table::{Goal, Table, number};
+use ringd_testkit::bench::{self, Error};
+
+use history::{History, Kind, Request};
+use measure::Outcome;
+use rows::ROWS;
+
+const COLUMNS: [&str; 10] = [
+    "fault",
+    "server",
+    "write p50 / p99, ms",
+    "longest pause, ms: writes / reads / renewals / events",
+    "goal",
+    "slowest success, ms",
+    "failed requests",
+    "lost leases",
+    "elections",
+    "missing writes",
+];
+
+#[derive(Debug, Parser)]
+#[command(name = "faults")]
+struct Options {
+    /// Measure only these rows, separated by commas
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ROWS.iter().map(|row| row.name)))]
+    only: Vec<String>,
+    /// Measure only ringd
+    #[arg(long)]
+    no_etcd: bool,
+    /// Also write the result to this file
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// Set by cargo
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+fn main() -> ExitCode {
+    let options = Options::parse();
+    bench::run("faults", options.bench, options.out.as_deref(), || report(&options))
+}
+
+fn report(options: &Options) -> Result<String, Error> {
+    if !rustix::process::geteuid().is_root() {
+        return Err("the simulated disks and links need root".into());
+    }
+
+    let Programs { ringd, etcd, .. } = Programs::find(None)?;
+    let note = if etcd.is_none() { "etcd is not in PATH: only ringd is measured.\n\n" } else { "" };
+    let etcd = etcd.filter(|_| !options.no_etcd);
+
+    let mut table = Table::new(&COLUMNS);
+    for row in ROWS.iter().filter(|row| options.only.is_empty() || options.only.iter().any(|only| only == row.name)) {
+        for (server, program, goal) in [("ringd", Some(&ringd), row.pause_ms), ("etcd", etcd.as_ref(), Goal::None)] {
+            let Some(program) = program else { continue };
+            // The members run in another directory.
+            let outcome = measure::run(row, &std::path::absolute(&program.path)?)?;
+
+            let cells = [vec![row.name.to_owned(), server.to_owned()], figures(&outcome, goal)].concat();
+            eprintln!("faults: {}", cells.join(" | "));
+            table.row(cells);
+        }
+    }
+    Ok(format!("# Faults\n\n{note}{}", table.markdown()))
+}
+
+fn figures(outcome: &Outcome, goal: Goal) -> Vec<String> {
+    let ms = |time: Option<Duration>| time.map(|time| time.as_secs_f64() * 1e3);
+    let requests = || outcome.histories.iter().flat_map(History::measured);
+
+    // Failed writes count as the slowest, so that failures don't improve a percentile.
+    let mut writes: Vec<_> = requests().filter(|request| request.kind == Kind::Write).map(Request::latency).collect();
+    writes.sort_by_key(|latency| latency.unwrap_or(Duration::MAX));
+    let percentile = |percent: usize| match writes[writes.len() * percent / 100] {
+        None => "failed".to_owned(),
+        latency => number(ms(latency), 1),
+    };
+
+    let pause = |kind| outcome.histories.iter().map(|history| history.pause(kind)).max();
+    let of_events = outcome.histories.iter().map(History::pause_of_events).max();
+    let pauses = [pause(Kind::Write), pause(Kind::Read), pause(Kind::Renewal), of_events];
+
+    vec![
+        [50, 99].map(percentile).join(" / "),
+        pauses.map(|pause| number(ms(pause), 0)).join(" / "),
+        goal.verdict(ms(pauses.into_iter().flatten().max())),
+        number(ms(requests().filter_map(Request::latency).max()), 0),
+        format!("{} of {}", requests().filter(|request| request.succeeded.is_none()).count(), requests().count()),
+        outcome.lost_leases.to_string(),
+        outcome.elections.to_string(),
+        outcome.missing_writes.to_string(),
+    ]
+}

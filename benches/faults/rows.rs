@@ -1,0 +1,76 @@
+//! The faults. A new row of the table needs only an entry in [`ROWS`].
+
+use std::time::Duration;
+
+use ringd_testkit::bench::table::Goal;
+use rustix::process::Signal;
+
+use crate::cloud::Cloud;
+
+pub struct Row {
+    pub name: &'static str,
+    /// Begins the fault at this member. The clients use the other two.
+    pub fault: fn(&mut Cloud, usize),
+    /// Whether that member is the leader.
+    pub hits_leader: bool,
+    /// How often the fault happens. To be repeated, it must leave all members running.
+    pub rounds: usize,
+    /// How long the measurement continues after `fault` has returned.
+    pub duration: Duration,
+    pub round_trip: Duration,
+    /// ringd's goal for the longest pause.
+    pub pause_ms: Goal,
+}
+
+const HEALTHY: Row = Row {
+    name: "healthy",
+    fault: |_, _| {},
+    hits_leader: true,
+    rounds: 1,
+    duration: Duration::from_secs(10),
+    round_trip: Duration::from_millis(1),
+    pause_ms: Goal::None,
+};
+
+pub const ROWS: &[Row] = &[
+    HEALTHY,
+    Row { name: "leader-killed", fault: kill, pause_ms: Goal::AtMost(300.0), ..HEALTHY },
+    Row {
+        name: "leader-paused",
+        fault: |cloud, member| cloud.cluster.signal(member, Signal::STOP.as_raw()),
+        pause_ms: Goal::AtMost(2200.0),
+        ..HEALTHY
+    },
+    Row {
+        name: "leader-cut-off",
+        fault: |cloud, member| cloud.links.isolate(member),
+        pause_ms: Goal::AtMost(2200.0),
+        ..HEALTHY
+    },
+    Row {
+        name: "connections-dropped",
+        fault: |cloud, _| cloud.links.forget_connections(),
+        pause_ms: Goal::AtMost(2500.0),
+        ..HEALTHY
+    },
+    Row {
+        name: "ten-restarts",
+        fault: restart,
+        rounds: 10,
+        duration: Duration::from_secs(1),
+        round_trip: Duration::from_millis(20),
+        pause_ms: Goal::AtMost(200.0),
+        ..HEALTHY
+    },
+    Row { name: "follower-killed", fault: kill, hits_leader: false, ..HEALTHY },
+];
+
+fn kill(cloud: &mut Cloud, member: usize) {
+    cloud.cluster.kill(member);
+}
+
+fn restart(cloud: &mut Cloud, member: usize) {
+    cloud.cluster.stop(member);
+    cloud.cluster.restart(member);
+    cloud.wait_until_served(member);
+}
