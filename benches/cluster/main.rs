@@ -1,15 +1,13 @@
-//! Measures clusters of three members on one machine: replicated writes, the time without a leader, and a follower that
-//! catches up. Compares ringd and etcd where possible.
+//! Measures clusters of three members on one machine: the first start, replicated writes, and a follower that catches up.
+//! Compares ringd and etcd where possible.
 //!
-//! `cargo bench --bench cluster` takes about six minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
+//! `cargo bench --bench cluster` takes a few minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
 //! options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -22,11 +20,6 @@ use serde_json::Value;
 
 const CLIENTS: u64 = 64;
 const KEYS: u64 = 10_000;
-/// The default election timeout of both programs.
-const ELECTION_MS: f64 = 1000.0;
-/// The time between two attempts to write while there is no leader.
-const ATTEMPT_PERIOD: Duration = Duration::from_millis(10);
-const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 /// The minimum number of entries that the follower misses while it is down.
 const MISSED: u64 = 1_000_000;
 const MISSED_QUICK: u64 = 20_000;
@@ -37,7 +30,7 @@ const BEFORE: usize = 5;
 /// The log message of a follower that receives a snapshot.
 const BY_SNAPSHOT: &str = "read the snapshot from the leader";
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(120);
-const PARTS: [&str; 4] = ["start", "put", "failover", "catchup"];
+const PARTS: [&str; 3] = ["start", "put", "catchup"];
 
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cluster")]
@@ -51,10 +44,7 @@ struct Options {
     /// Seconds per measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Number of times that the leader of each cluster is killed
-    #[arg(long, default_value_t = 20)]
-    kills: usize,
-    /// Measure briefly, to see whether everything works. Overrides --rounds, --seconds and --kills
+    /// Measure briefly, to see whether everything works. Overrides --rounds and --seconds
     #[arg(long)]
     quick: bool,
     /// Also write the result to this file
@@ -68,7 +58,7 @@ struct Options {
 fn main() -> ExitCode {
     let mut options = Options::parse();
     if options.quick {
-        (options.rounds, options.seconds, options.kills) = (1, 0.5, 2);
+        (options.rounds, options.seconds) = (1, 0.5);
     }
     bench::run("cluster", options.bench, options.out.as_deref(), || measure(&options))
 }
@@ -100,7 +90,6 @@ fn measure(options: &Options) -> Result<String, Error> {
         out.push_str(&match *part {
             "start" => bench.start()?,
             "put" => bench.put()?,
-            "failover" => bench.failover()?,
             _ => bench.catch_up()?,
         });
     }
@@ -228,37 +217,6 @@ impl Bench<'_> {
         Ok(format!("\n## Replicated PUT, durable\n\nCPU is that of all three members.\n\n{}", table.markdown()))
     }
 
-    /// The time from the death of a leader to the next successful write.
-    fn failover(&self) -> Result<String, Error> {
-        let mut clusters = Vec::new();
-        for program in self.programs() {
-            clusters.push(Cluster::start(&program, &self.dir.join(format!("failover-{}", program.name)))?);
-        }
-        let mut outages_ms = vec![Vec::new(); clusters.len()];
-        for round in 0..self.options.kills {
-            for turn in 0..clusters.len() {
-                let side = (turn + round) % clusters.len();
-                let cluster = &mut clusters[side];
-                let leader = cluster.leader()?;
-                let survivors = [cluster.client((leader + 1) % MEMBERS), cluster.client((leader + 2) % MEMBERS)];
-                cluster.kill(leader);
-                outages_ms[side].push(first_write(survivors)?.as_secs_f64() * 1e3);
-                cluster.launch(leader)?;
-                wait_until_caught_up(cluster, leader, CATCH_UP_LIMIT)?;
-            }
-        }
-        let mut table = Table::new(&["program", "kills", "median ms", "worst ms", "goal"]);
-        for (program, outages_ms) in self.programs().into_iter().zip(outages_ms) {
-            let (kills, worst) = (outages_ms.len().to_string(), outages_ms.iter().copied().reduce(f64::max));
-            let middle = median(outages_ms);
-            let goal = if program.name == "ringd" { Goal::AtMost(1.5 * ELECTION_MS) } else { Goal::None };
-            table.row(vec![program.name.to_owned(), kills, number(middle, 0), number(worst, 0), goal.verdict(middle)]);
-        }
-        let text =
-            "The time from `kill -9` of the leader to the next acknowledged write. The election timeout is 1000 ms.";
-        Ok(format!("\n## Leader killed\n\n{text}\n\n{}", table.markdown()))
-    }
-
     /// The effect on writes while a follower that has missed many entries catches up from a snapshot.
     fn catch_up(&self) -> Result<String, Error> {
         let missed = if self.options.quick { MISSED_QUICK } else { MISSED };
@@ -333,40 +291,4 @@ impl Bench<'_> {
 fn ready_index(cluster: &Cluster, member: usize) -> Result<u64, Error> {
     request(cluster.client(member), "PUT", "/v2/keys/ready", "value=1", Duration::from_secs(10))?;
     cluster.index(member).ok_or_else(|| "the member doesn't answer".into())
-}
-
-fn wait_until_caught_up(cluster: &Cluster, member: usize, limit: Duration) -> Result<(), Error> {
-    let begun = Instant::now();
-    let target = ready_index(cluster, cluster.leader()?)?;
-    while cluster.index(member).is_none_or(|index| index < target) {
-        if begun.elapsed() > limit {
-            return Err("a restarted member doesn't catch up".into());
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
-}
-
-/// Writes to both remaining members in turns, each time on a new connection, because a request that starts without a
-/// leader may wait long or fail. Returns the time until the first success.
-fn first_write(survivors: [std::net::SocketAddr; 2]) -> Result<Duration, Error> {
-    let begun = Instant::now();
-    let (sender, receiver) = mpsc::channel();
-    let mut attempt = 0;
-    loop {
-        let (to, sender) = (survivors[attempt % 2], sender.clone());
-        attempt += 1;
-        thread::spawn(move || {
-            let written = request(to, "PUT", "/v2/keys/failover", "value=1", FAILOVER_LIMIT);
-            if written.is_ok_and(|(status, _)| status < 300) {
-                // The receiver is gone after the first success.
-                let _ = sender.send(Instant::now());
-            }
-        });
-        match receiver.recv_timeout(ATTEMPT_PERIOD) {
-            Ok(when) => return Ok(when - begun),
-            Err(RecvTimeoutError::Timeout) if begun.elapsed() < FAILOVER_LIMIT => {}
-            Err(_) => return Err("no survivor accepted a write".into()),
-        }
-    }
 }
