@@ -1,9 +1,10 @@
 """Patroni manages two PostgreSQL nodes with a cluster of three ringd or etcd members.
 
-    patroni_ha.py PROGRAM
+    patroni_ha.py PROGRAM [failover | kills | report-kills]
 
-PROGRAM is ringd or etcd. The script kills the leader of the members, switches the primary with the replica, and kills
-the new primary. Meanwhile, a client writes rows. Each acknowledged row must exist at the end.
+PROGRAM is ringd or etcd. `failover`, the default, kills the leader of the members, switches the primary with the replica,
+and kills the new primary. `kills` kills the leader of the members ten times, and fails if the primary is demoted.
+`report-kills` only counts the demotions. Meanwhile, a client writes rows. Each acknowledged row must exist at the end.
 
 All processes run in a new process namespace, so that they end with this script, and without root, which PostgreSQL
 refuses. Each run has its own loopback addresses."""
@@ -26,13 +27,16 @@ POLL = 0.1
 TIMES = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 NEW_NAMESPACE = "unshare --user --map-user=1000 --map-group=1000 --mount --mount-proc --pid --fork --kill-child".split()
 MEMBERS = ("m1", "m2", "m3")
+KILLS = 10
+# The member that becomes the leader before each of these kills.
+VICTIM = "m1"
 
 
-def main(program):
+def main(program, scenario="failover"):
     """Starts this script again in new namespaces, where it runs the scenario."""
     if os.environ.get("PATRONI_HA_INSIDE"):
         with tempfile.TemporaryDirectory(prefix="ha-") as scratch:
-            Scenario(program, Path(scratch)).run()
+            SCENARIOS[scenario](program, Path(scratch)).run()
         return
     bins = [Path(found).resolve().parent for found in [shutil.which("initdb")] if found]
     bins += sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
@@ -97,31 +101,34 @@ class Scenario:
 
         with Writer(f"host={self.address('a')},{self.address('b')}") as writer:
             writer.wait_for_rows()
-            timeline = self.state(primary)["timeline"]
-            leader = wait_for("a leader of the members", self.leader)
-            self.members.pop(leader).kill()
-            killed = time.time()
-            wait_for("a connection of the primary to another member", lambda: self.state(primary)["dcs_last_seen"] > killed + 2)
-            assert self.roles() == (primary, replica) and self.state(primary)["timeline"] == timeline
-            writer.wait_for_rows()
-            self.start_member(leader)
-            report("the primary stays when the leader of the members is killed")
-
-            wait_for("the switchover", lambda: self.switch_over(primary, replica))
-            writer.wait_for_rows()
-            report("switchover")
-
-            primary, replica = replica, primary
-            self.kill_node(primary)
-            wait_for("the failover", lambda: self.state(replica)["role"] == "primary")
-            writer.wait_for_rows()
-            report("failover after kill -9")
-            self.start_node(primary)
-            wait_for("the killed node as a replica", lambda: self.roles() == (replica, primary))
-            writer.wait_for_rows()
+            self.faults(writer, primary, replica)
         acknowledged, stored = writer.rows, writer.stored_rows()
         assert acknowledged <= stored, f"lost: {sorted(acknowledged - stored)}"
         report(f"{len(acknowledged)} rows, none lost")
+
+    def faults(self, writer, primary, replica):
+        timeline = self.state(primary)["timeline"]
+        leader = wait_for("a leader of the members", self.leader)
+        self.members.pop(leader).kill()
+        killed = time.time()
+        wait_for("a connection of the primary to another member", lambda: self.state(primary)["dcs_last_seen"] > killed + 2)
+        assert self.roles() == (primary, replica) and self.state(primary)["timeline"] == timeline
+        writer.wait_for_rows()
+        self.start_member(leader)
+        report("the primary stays when the leader of the members is killed")
+
+        wait_for("the switchover", lambda: self.switch_over(primary, replica))
+        writer.wait_for_rows()
+        report("switchover")
+
+        primary, replica = replica, primary
+        self.kill_node(primary)
+        wait_for("the failover", lambda: self.state(replica)["role"] == "primary")
+        writer.wait_for_rows()
+        report("failover after kill -9")
+        self.start_node(primary)
+        wait_for("the killed node as a replica", lambda: self.roles() == (replica, primary))
+        writer.wait_for_rows()
 
     def address(self, name):
         """The addresses of the members end with 1 to 3, those of the nodes with 11 and 12."""
@@ -142,10 +149,16 @@ class Scenario:
         flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         self.members[name] = self.start(name, self.program, *flags)
 
+    def call(self, member, path, body):
+        return request(f"http://{self.address(member)}:2379/v3/{path}", body)
+
+    def store_settings(self):
+        return {"hosts": [f"{self.address(member)}:2379" for member in MEMBERS]}
+
     def leader(self):
         """The leader of the members."""
         for name in self.members:
-            status = request(f"http://{self.address(name)}:2379/v3/maintenance/status", {})
+            status = self.call(name, "maintenance/status", {})
             if status.get("leader") == status["header"]["member_id"]:
                 return name
         return None
@@ -158,7 +171,7 @@ class Scenario:
             "scope": "demo",
             "name": name,
             "restapi": {"listen": f"{address}:8008", "connect_address": f"{address}:8008"},
-            "etcd3": {"hosts": [f"{self.address(member)}:2379" for member in MEMBERS]},
+            "etcd3": self.store_settings(),
             "bootstrap": {
                 "dcs": {**TIMES, "synchronous_mode": True, "postgresql": {"use_pg_rewind": True}},
                 "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"],
@@ -204,6 +217,87 @@ class Scenario:
         if found.keys() == {"leader", "sync_standby"}:
             return found["leader"], found["sync_standby"]
         return None
+
+
+class ReportedKills(Scenario):
+    """Kills the leader repeatedly. Patroni uses the other members, because a request at a killed one fails with any server."""
+
+    def store_settings(self):
+        # Without `use_proxies`, Patroni would find the third member in the list of members.
+        return {"hosts": [f"{self.address(member)}:2379" for member in MEMBERS if member != VICTIM], "use_proxies": True}
+
+    def start_node(self, name):
+        # With `use_proxies`, Patroni asks for the version only once, and exits if a new cluster has none yet.
+        wait_for("the version of the cluster", lambda: all(self.cluster_version(member) >= [3, 4] for member in MEMBERS))
+        super().start_node(name)
+
+    def cluster_version(self, member):
+        return [int(part) for part in request(f"http://{self.address(member)}:2379/version")["etcdcluster"].split(".")]
+
+    def faults(self, writer, primary, replica):
+        failed = sum(self.kill_leader(writer, number) for number in range(KILLS))
+        name = Path(self.program).name
+        print(f"{name}: {failed} requests of Patroni failed in {KILLS} kills, with {self.demotions()} demotions", flush=True)
+
+    def kill_leader(self, writer, number):
+        """Returns how many requests the kill has made fail. Those that fail in the handover before it don't count."""
+        wait_for(f"{VICTIM} as the leader", self.move_leader)
+        self.wait_for_cycles()
+        before = self.failed_requests()
+
+        # Otherwise, all kills would hit the same moment of Patroni's cycle.
+        time.sleep(TIMES["loop_wait"] * number / KILLS)
+        assert self.leader() == VICTIM, "the leader has changed without a fault"
+        victim = self.members.pop(VICTIM)
+        victim.kill()
+        victim.wait()
+
+        wait_for("another leader", self.leader)
+        self.wait_for_cycles()
+        wait_for("a primary and a replica", self.roles)
+        writer.wait_for_rows()
+
+        self.start_member(VICTIM)
+        return self.failed_requests() - before
+
+    def move_leader(self):
+        """Requests the handover unless it has happened. Returns whether it has."""
+        # The read succeeds when the member has caught up.
+        target = self.call(VICTIM, "kv/range", {"key": "AA=="})["header"]["member_id"]
+        if (leader := self.leader()) not in (VICTIM, None):
+            self.call(leader, "maintenance/transfer-leadership", {"targetID": target})
+        return self.leader() == VICTIM
+
+    def wait_for_cycles(self):
+        """Waits until both nodes have begun a new cycle, so that their earlier requests have ended."""
+        now = time.time()
+        wait_for("a cycle of both nodes", lambda: all(self.state(name)["dcs_last_seen"] > now for name in self.nodes))
+
+    def failed_requests(self):
+        return self.count_in_logs("ERROR: Request to server")
+
+    def demotions(self):
+        return self.count_in_logs("Demoting self (")
+
+    def count_in_logs(self, text):
+        return sum((self.scratch / f"{name}.log").read_text().count(text) for name in self.nodes)
+
+
+class Kills(ReportedKills):
+    """Also requires that the primary stays."""
+
+    def faults(self, writer, primary, replica):
+        before = self.state(primary)
+        super().faults(writer, primary, replica)
+        after = self.state(primary)
+
+        assert self.demotions() == 0 and self.roles() == (primary, replica), "the primary was demoted"
+        # A demotion restarts PostgreSQL, whatever the wording of the log.
+        assert all(before[key] == after[key] for key in ("timeline", "postmaster_start_time")), (before, after)
+        report(f"the primary stays in {KILLS} kills of the leader")
+
+
+SCENARIOS = {"failover": Scenario, "kills": Kills, "report-kills": ReportedKills}
 
 
 class Writer(threading.Thread):
