@@ -22,6 +22,7 @@ pub mod cluster {
     mod comparison;
     mod discovery;
     mod dns;
+    mod failover;
     mod faults;
     mod forged;
     mod impostor;

@@ -45,3 +45,18 @@ impl TimedOutRequest {
         format!("etcdserver: request timed out{explanation}")
     }
 }
+
+#[test]
+fn the_previous_leader_is_blamed_for_requests_from_shortly_before_the_election() {
+    let seconds = Duration::from_secs;
+    for (elected, was_connected, explanation) in [
+        (Some(6), false, ", possibly due to previous leader failure"),
+        (Some(5), true, ""),
+        (Some(8), false, ", possibly due to connection lost"),
+        (None, true, ""),
+    ] {
+        let elected = elected.map(seconds);
+        let request = TimedOutRequest { age: seconds(7), elected, election_timeout: seconds(1), was_connected };
+        assert_eq!(request.text(), format!("etcdserver: request timed out{explanation}"));
+    }
+}
