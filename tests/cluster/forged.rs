@@ -20,7 +20,7 @@ use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::FormatLevel;
 use ringd_testkit::cluster::{Cluster, others};
-use ringd_testkit::{PATIENCE, wait_until};
+use ringd_testkit::{PATIENCE, wait_for, wait_until};
 
 use super::common::SOME;
 use super::load::Load;
@@ -432,4 +432,28 @@ fn damaged_and_oversized_snapshots_are_refused_and_deleted() {
         assert!(files.is_empty(), "{files:?}");
     }
     assert_eq!(cluster.request(0, "PUT", "/v2/keys/a", "value=1").status, 201);
+}
+
+/// The sender would otherwise replace a stream on a slow link, and never complete a long frame.
+#[test]
+fn a_member_answers_while_a_frame_arrives_slowly() {
+    let mut cluster = Cluster::new(3, &[]).started();
+    let target = Target::of(&cluster);
+    cluster.stop(2);
+
+    let (mut outbox, mut frame) = (Outbox::default(), Vec::new());
+    outbox.push(&PeerMessage { context: vec![0; 1 << 20].into(), ..PeerMessage::default() }).expect("a short message");
+    outbox.take(&mut frame);
+    let handshake = target.handshake(target.members[2], 0);
+    let (mut stream, _, mut received) = target.connect(0, &handshake, &[]).expect("a stream");
+    stream.set_nonblocking(true).expect("a socket");
+
+    let (mut bytes, mut buffer) = (frame.chunks(1), [0; 64]);
+    let answer = wait_for("a frame", || {
+        stream.write_all(bytes.next().expect("a further byte")).expect("an open stream");
+        let length = stream.read(&mut buffer).unwrap_or(0);
+        received.extend_from_slice(&buffer[..length]);
+        take_frame(&mut received).expect("a valid frame")
+    });
+    assert_eq!(answer, Frame::Ping(0));
 }
