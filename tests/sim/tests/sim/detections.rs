@@ -38,7 +38,7 @@ impl Detection {
         let seed = |seed, text| Self { run: Run::Seed(seed, 0), text };
 
         match mutation {
-            Mutation::AnswerBeforeSync => seed(20, "showed client"),
+            Mutation::AnswerBeforeSync => seed(2, "showed client"),
             Mutation::SkipFollowerSync => {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
@@ -46,8 +46,8 @@ impl Detection {
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(21, "is not linearizable"),
-            Mutation::ForgetRefresh => seed(3, "gives another state"),
+            Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
+            Mutation::ForgetRefresh => seed(1, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(2, "has two events"),
             Mutation::VoteAfterForgetting => {
@@ -56,7 +56,7 @@ impl Detection {
             Mutation::ServeEarly => {
                 scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
             }
-            Mutation::NameBeforeSync => seed(5, "refuses its undamaged disk"),
+            Mutation::NameBeforeSync => seed(9, "refuses its undamaged disk"),
             Mutation::RetireEarly => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
             }
@@ -66,7 +66,7 @@ impl Detection {
             Mutation::ForgetBase => scenario(SNAPSHOTS, "follower_far_behind_receives_a_snapshot", "has not caught up"),
             Mutation::ExpireLeaseByWallClock => seed(1, "but should last until"),
             Mutation::RenewWithoutRound => Self {
-                run: Run::Seed(81, !(1 << FaultKind::Pause.index())),
+                run: Run::Seed(96, !(1 << FaultKind::Pause.index())),
                 text: "a later answer to a client promised",
             },
             Mutation::CampaignDuringReplay => {
@@ -89,17 +89,17 @@ impl Detection {
                 "removed snapshot files",
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 39, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 5, "although etcd answers"),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 79, "etcd can't read"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED, "although etcd answers"),
         }
     }
 
     pub fn of_progress(mutation: ProgressMutation) -> Self {
         let second_snapshot = |name| Self { run: Run::Scenario(SNAPSHOTS, name), text: "needs a second snapshot" };
         let (seed, text) = match mutation {
-            ProgressMutation::DropFollowerEntries => (1005, "needs a second snapshot"),
-            ProgressMutation::KeepWaitingFiles => (1135, "refuses a write for lack of space"),
-            ProgressMutation::CountAbsentMembers => (1402, "although the quorum needs it"),
+            ProgressMutation::DropFollowerEntries => (1003, "needs a second snapshot"),
+            ProgressMutation::KeepWaitingFiles => (1215, "refuses a write for lack of space"),
+            ProgressMutation::CountAbsentMembers => (1018, "although the quorum needs it"),
             ProgressMutation::HandOverDuringCatchUp => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
             }

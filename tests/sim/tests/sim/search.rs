@@ -32,7 +32,7 @@ const MARK_SEARCHES: [MarkSearch; 9] = [
     (Mark::Erasure, 1..1000, |config| config.erases),
     (Mark::FullMemory, 1..3000, |config| config.memory != MemoryCapacity::UNLIMITED),
     // Few seeds reach this state, so the search starts shortly before one that does.
-    (Mark::OutdatedTransfer, 1700..4700, |config| config.lagging_bytes == u64::MAX),
+    (Mark::OutdatedTransfer, 1900..4900, |config| config.lagging_bytes == u64::MAX),
     (Mark::Takeover, TAKEOVER_SEEDS, |config| config.replaces_etcd),
     (Mark::SentCheckpoint, TAKEOVER_SEEDS, |config| config.replaces_etcd),
 ];

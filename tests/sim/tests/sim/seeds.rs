@@ -31,8 +31,8 @@ fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
 
 #[test]
 fn members_are_upgraded_under_faults() {
-    // From format levels 1 and 2.
-    assert_reached(Mark::Upgrade, &[44, 61]);
+    // From format levels 1, 2 and 6.
+    assert_reached(Mark::Upgrade, &[12, 61, 75]);
 }
 
 #[test]
@@ -43,25 +43,25 @@ fn the_history_is_erased_under_faults() {
 
 #[test]
 fn the_memory_is_full_under_faults() {
-    assert_reached(Mark::FullMemory, &[1081]);
+    assert_reached(Mark::FullMemory, &[1002]);
 }
 
 #[test]
 fn members_rejoin_under_faults() {
-    assert_reached(Mark::TwoLostDisks, &[7]);
-    assert_reached(Mark::OldDirectory, &[7]);
+    assert_reached(Mark::TwoLostDisks, &[62]);
+    assert_reached(Mark::OldDirectory, &[47]);
     assert_reached(Mark::RejectedCopy, &[6]);
 }
 
 #[test]
 fn etcd_is_replaced_under_faults() {
     assert_reached(Mark::Takeover, &[1, 6].map(|offset| FIRST_TAKEOVER_SEED + offset));
-    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED]);
+    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED + 2]);
 }
 
 #[test]
 fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
-    assert_reached(Mark::OutdatedTransfer, &[1716]);
+    assert_reached(Mark::OutdatedTransfer, &[1930]);
 }
 
 #[test]
