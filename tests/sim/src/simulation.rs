@@ -123,6 +123,8 @@ pub struct Simulation {
     pub(crate) scans_values: bool,
     /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
     pub(crate) has_diverged: bool,
+    /// Whether a limit for the memory has ended, which hosts that were down have yet to announce.
+    has_enlarged_memory: bool,
     /// The hosts on which a scenario delays the reads of values that entries need.
     pub(crate) held_reads: BTreeSet<HostId>,
     /// A disk was full, a snapshot has failed, the history was erased or the state was imported, so some member may keep fewer
@@ -189,6 +191,7 @@ impl Simulation {
             data_loss_host: None,
             scans_values: false,
             has_diverged: false,
+            has_enlarged_memory: false,
             held_reads: BTreeSet::new(),
             recorded_states: None,
             failure: None,
@@ -538,9 +541,9 @@ impl Simulation {
         self.announce_capacities();
     }
 
-    /// Tells each running host the capacities of the others, if their memory is limited.
+    /// Tells each running host the capacities of the others, if their memory is or was limited.
     fn announce_capacities(&mut self) {
-        if self.config.memory == MemoryCapacity::UNLIMITED {
+        if self.config.memory == MemoryCapacity::UNLIMITED && !self.has_enlarged_memory {
             return;
         }
         for (from, to) in (0..self.hosts.len()).flat_map(|from| (0..from).flat_map(move |to| [(from, to), (to, from)]))
@@ -559,6 +562,7 @@ impl Simulation {
             host.process.iter_mut().for_each(|process| process.node.set_memory_capacity(MemoryCapacity::UNLIMITED));
         }
         self.announce_capacities();
+        self.has_enlarged_memory |= self.config.memory != MemoryCapacity::UNLIMITED;
         self.config.memory = MemoryCapacity::UNLIMITED;
     }
 

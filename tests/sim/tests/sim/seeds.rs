@@ -43,7 +43,8 @@ fn the_history_is_erased_under_faults() {
 
 #[test]
 fn the_memory_is_full_under_faults() {
-    assert_reached(Mark::FullMemory, &[1002]);
+    // In the second run, the limit ends while two hosts are down.
+    assert_reached(Mark::FullMemory, &[1002, 99_003_705]);
 }
 
 #[test]
