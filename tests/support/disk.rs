@@ -293,6 +293,7 @@ pub struct TestDisk {
     pub mount: PathBuf,
     device: Option<String>,
     block_bytes: usize,
+    remount_options: &'static str,
     _session: BackgroundSession,
     _scratch: tempfile::TempDir,
 }
@@ -320,7 +321,10 @@ impl TestDisk {
         let image = Arc::new(Mutex::new(DiskImage::new(bytes)));
         let session = fuser::spawn_mount(ImageFileSystem(Arc::clone(&image)), &image_dir, &Config::default());
         let _session = session.expect("a FUSE mount, which needs root");
-        let mut disk = Self { image, image_dir, mount, device: None, block_bytes, _session, _scratch: scratch };
+        // The mount namespace of another test may keep the mount from before a power cut, and XFS refuses a duplicate.
+        let remount_options = if mkfs[0] == "mkfs.xfs" { "nouuid" } else { "defaults" };
+        let mut disk =
+            Self { image, image_dir, mount, device: None, block_bytes, remount_options, _session, _scratch: scratch };
 
         let device = disk.attach();
         run(mkfs[0], &[&mkfs[1..], &[&device]].concat()).expect("a file system");
@@ -390,7 +394,8 @@ impl TestDisk {
     /// Restores the power, ends all errors, and mounts the file system, which replays its journal.
     pub fn power_on(&mut self) {
         lock(&self.image).power_on();
-        run("mount", &[&self.attach(), text(&self.mount)]).expect("the journal is replayed");
+        run("mount", &["-o", self.remount_options, &self.attach(), text(&self.mount)])
+            .expect("the journal is replayed");
     }
 }
 
