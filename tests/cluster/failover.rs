@@ -95,5 +95,4 @@ fn silently_dropped_connections_cost_no_request_and_no_election() {
 
     assert_eq!(read.result::<RangeResponse>().expect("a range").count, 0);
     assert_eq!((client.range("key", "").kvs[0].version, cluster.leader()), (1, leader));
-    cluster.wait_for_log(member, "it answers on a new connection, but not on this one");
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::v3::{LeaderRequest, LeaderResponse, Method};
+use ringd_testkit::Links;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::watch_request;
 
@@ -25,6 +26,19 @@ fn only_a_crash_of_the_leader_ends_the_wait_for_the_election_timeout() {
     cluster.kill(leader);
     cluster.grpc(others(leader)[0]).put("key", "value");
     assert!(begun.elapsed() < PAUSE, "{:?}", begun.elapsed());
+}
+
+#[test]
+fn silent_connections_are_replaced_within_the_election_timeout() {
+    let cluster = Cluster::new(3, &["--election-timeout=3000"]).with_network();
+    let links = Links::new(&cluster.net, Duration::ZERO);
+    let cluster = cluster.started();
+
+    let begun = Instant::now();
+    links.forget_connections();
+    cluster.grpc(0).put("key", "value");
+    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    cluster.wait_for_log(0, "it answers on a new connection, but not on this one");
 }
 
 #[test]
