@@ -78,7 +78,9 @@ fn closing_the_connection_cancels_watches_and_waiting_lock_requests() {
     assert_eq!(status, 200, "{held}");
     let mut waiting = instance.connect();
     waiting.send(post_request("/v3/lock/lock", "", r#"{"name":"bA=="}"#));
-    wait_until("the second client to wait", || direct.range("l/", "l0").count == 2);
+    // The key is visible a moment before the call learns of it, and stays until its lease ends if the client leaves in between.
+    wait_until("the second client to wait", || instance.metric(WATCHERS) == 1.0);
+    assert_eq!(direct.range("l/", "l0").count, 2);
     drop(waiting);
     wait_until("the second client to leave the queue", || direct.range("l/", "l0").count == 1);
 }
