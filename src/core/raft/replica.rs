@@ -393,11 +393,11 @@ impl Replica {
     /// send them again, so the leader resets the follower's progress and sends an append immediately instead of with the next
     /// write. An outdated report has the same effect, which only costs a round trip.
     pub fn log_ends_at(&mut self, member: MemberId, last: RaftIndex) {
+        let first = self.first_to_send();
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader || member.get() == raft.id {
             return;
         }
-        let first = raft.raft_log.first_index();
         let Some(progress) = raft.mut_prs().get_mut(member.get()) else { return };
         if progress.state == ProgressState::Snapshot || last.get() >= progress.matched {
             return;

@@ -82,8 +82,13 @@ impl Replica {
 
     /// Whether the memory or the WAL has the entries from `next` on.
     fn can_send(&self, next: RaftIndex) -> bool {
+        next.get() >= self.first_to_send()
+    }
+
+    /// The oldest entry in the memory or in the WAL.
+    pub(super) fn first_to_send(&self) -> u64 {
         let log = self.raw.store();
-        next.get() > log.base_index() && (next >= self.activity.first_in_wal || !log.is_only_in_wal(next.get()))
+        self.activity.first_in_wal.get().min(log.tail_start()).max(log.base_index() + 1)
     }
 
     /// Whether an active follower receives a snapshot, needs entries from the WAL, or lacks more than `entries` committed ones.
