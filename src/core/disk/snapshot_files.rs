@@ -322,12 +322,17 @@ impl<M: Medium> SnapshotFiles<M> {
         (self.must_keep_values, self.has_work) = (true, true);
     }
 
-    /// Reports a file from the leader. Even if the node doesn't install it, the file replaces a layer with the same name.
-    pub(crate) fn received(&mut self, marker: SnapshotMarker) {
-        self.received.push(marker);
+    /// Reports the result of a merge. If a crash has lost the marker of that snapshot, later ones aren't based on it.
+    pub(crate) fn merged(&mut self, marker: SnapshotMarker) {
         if self.layers.contains_key(&marker) {
             self.written(marker, true);
         }
+    }
+
+    /// Reports a file from the leader. Even if the node doesn't install it, the file replaces a layer with the same name.
+    pub(crate) fn received(&mut self, marker: SnapshotMarker) {
+        self.received.push(marker);
+        self.merged(marker);
     }
 
     fn replace_up_to(&mut self, whole: SnapshotMarker) {

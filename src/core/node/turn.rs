@@ -154,7 +154,7 @@ impl<M: Medium> MemberCore<'_, M> {
     pub fn merge_ended(&mut self, result: Result<SnapshotMarker, &SnapshotError>) -> bool {
         self.log.merge_ended(result.is_ok());
         match result {
-            Ok(marker) => self.files.written(marker, true),
+            Ok(marker) => self.files.merged(marker),
             Err(error) if lacks_space(error) => self.log.snapshot_did_not_fit(),
             Err(_) => {
                 self.node.handle_input(Input::SnapshotUnreadable, self.now);

@@ -71,6 +71,11 @@ fn an_outdated_handshake_causes_no_snapshot() {
 }
 
 #[test]
+fn no_values_move_to_a_snapshot_whose_marker_was_lost() {
+    assert_eq!(run(99_010_924, 0, false).failure, None);
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     let hashes = [1, 8, FIRST_TAKEOVER_SEED + 1].map(|seed| {
         // Tracing changes `trace_hash`, but must change nothing else.
