@@ -155,6 +155,7 @@ impl Simulation {
                 Ok(())
             }
             MessageType::MsgAppend => {
+                votes.leads(from, term);
                 votes.leader_has_entry(term, message.log_term, index);
                 let mut last = message.log_term;
                 for entry in

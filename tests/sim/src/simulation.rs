@@ -480,6 +480,8 @@ impl Simulation {
         // Whether acknowledged entries may be missing after the recovery. The checker of votes tests that the node then abstains
         // from votes.
         let forgot = process.must_catch_up;
+        let log = process.node.standing(self.hosts[at].id);
+        self.checkers.votes.restarts(self.hosts[at].id.get(), (log.last_term.get(), log.last_index.get()));
         self.note(
             host,
             format_args!(

@@ -2,6 +2,9 @@
 //!
 //! A member votes for one candidate per term. It never votes for a candidate, including itself, whose log lacks entries that
 //! the member has acknowledged, unless a later leader has replaced these entries (raft paper, sections 5.2 and 5.4.1).
+//!
+//! That also holds after the member has lost its data, while another member has the entries. A leader sends entries before it writes
+//! them, so its crash can destroy their last copy. They were never on a quorum then, and no candidate can have them.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +20,8 @@ struct Acknowledgement {
     leader_term: u64,
     /// The term may be lower than the real one, if not all entries were seen.
     log_end: LogEnd,
+    /// Whether the member has lost data since.
+    is_lost: bool,
 }
 
 #[derive(Default)]
@@ -28,6 +33,8 @@ pub struct VoteChecker {
     /// By term of the leader and term of the entries: the lowest index at which such an entry was seen.
     term_starts: BTreeMap<u64, BTreeMap<u64, u64>>,
     acknowledged: BTreeMap<u64, Acknowledgement>,
+    /// The leader of each term, unless it has lost data since.
+    intact_leaders: BTreeMap<u64, u64>,
 }
 
 impl VoteChecker {
@@ -70,6 +77,28 @@ impl VoteChecker {
         let supported_terms: Vec<u64> = of_others.map(|((_, term), _)| *term).collect();
         self.votes_given
             .retain(|(voter, term), vote| (*voter, *vote) != (member, member) || supported_terms.contains(term));
+
+        self.intact_leaders.retain(|_, leader| *leader != member);
+        if let Some(known) = self.acknowledged.get_mut(&member) {
+            known.is_lost = true;
+        }
+    }
+
+    /// A member has started with this log, which lacks the entries that it has sent as a leader but not written.
+    pub(crate) fn restarts(&mut self, member: u64, log_end: LogEnd) {
+        let intact = self.acknowledged.values().filter(|known| !known.is_lost);
+        let last_copy = intact.map(|known| known.log_end).fold(log_end, Ord::max);
+
+        for known in self.acknowledged.values_mut().filter(|known| known.is_lost) {
+            if self.intact_leaders.get(&known.leader_term) == Some(&member) {
+                known.log_end = known.log_end.min(last_copy);
+            }
+        }
+    }
+
+    /// A member has sent entries in this term.
+    pub(crate) fn leads(&mut self, member: u64, term: u64) {
+        self.intact_leaders.insert(term, member);
     }
 
     /// The leader of the term `leader_term` has sent or mentioned this entry.
@@ -84,10 +113,10 @@ impl VoteChecker {
         // before it.
         let term_starts = self.term_starts.get(&leader_term).into_iter().flatten();
         let Some(term) = term_starts.filter(|(_, first)| **first <= index).map(|(term, _)| *term).max() else { return };
-        let log_end = (term, index);
-        let known = self.acknowledged.entry(member).or_insert(Acknowledgement { leader_term, log_end });
-        if leader_term > known.leader_term || leader_term == known.leader_term && log_end > known.log_end {
-            *known = Acknowledgement { leader_term, log_end };
+        let new = Acknowledgement { leader_term, log_end: (term, index), is_lost: false };
+        let known = self.acknowledged.entry(member).or_insert(new);
+        if (new.leader_term, new.log_end) >= (known.leader_term, known.log_end) {
+            *known = new;
         }
     }
 
@@ -139,6 +168,23 @@ mod tests {
         assert!(votes.votes(1, 4, 3).is_err(), "the vote for another member is binding");
         assert!(votes.votes(1, 5, 3).is_err(), "the member may have been the leader of term 5");
         votes.votes(1, 6, 3).unwrap();
+    }
+
+    #[test]
+    fn an_acknowledgement_only_ends_with_the_last_copy_of_an_entry_that_the_leader_never_wrote() {
+        // Member 2 leads, member 1 has acknowledged entry 10, and the restarted member has entry 9.
+        for (losers, third_has, restarted, required) in
+            [(&[1][..], 9, 2, 9), (&[], 9, 2, 10), (&[1], 10, 2, 10), (&[1], 9, 3, 10), (&[1, 2], 9, 2, 10)]
+        {
+            let mut votes = acknowledged();
+            votes.leads(2, 4);
+            votes.acknowledges(3, 4, third_has);
+            losers.iter().for_each(|member| votes.loses_data(*member));
+            votes.restarts(restarted, (4, 9));
+
+            assert!(votes.requests_vote(1, 5, (4, required - 1)).is_err(), "{losers:?}");
+            assert_eq!(votes.requests_vote(1, 6, (4, required)), Ok(()));
+        }
     }
 
     #[test]
