@@ -14,10 +14,11 @@ use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3_auth::By;
 use ringd_storage::payload::{Command, Proposal};
 
-use crate::cluster::reconfig::OwnRemoval;
+use crate::cluster::membership::Membership;
+use crate::cluster::reconfig::{OwnRemoval, Reconfig};
 use crate::disk::log_manager::{DiskNotice, LogManager};
 use crate::etcd::encode;
-use crate::event::{ClientToken, Effects, SnapshotSummary, Standing};
+use crate::event::{ClientToken, Effects, ProposalResponse, SnapshotSummary, Standing};
 use crate::history::replay::{Replay, ReplayedEntry};
 use crate::node::Node;
 use crate::raft::proposals::Proposals;
@@ -311,6 +312,31 @@ impl Proposals {
     #[deprecated = "use `reject_from`"]
     pub fn refuse_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
         self.reject_from(from_seq, refused);
+    }
+}
+
+impl Reconfig {
+    /// Fails requests from before `tick` that are still waiting, and stops waiting for a change that was proposed before `tick`.
+    pub fn expire(&mut self, tick: u64, responses: &mut Vec<ProposalResponse>) {
+        let mut current = Vec::new();
+        self.expire_changes(tick, &mut current);
+        responses.extend(current.into_iter().map(Into::into));
+    }
+
+    /// Proposes the next valid change, if there is a leader and no other change in progress. `rules` are `--strict-reconfig-check`
+    /// and the maximum number of learners. `proposals` must not have queued entries.
+    pub fn advance(
+        &mut self,
+        replica: &mut Replica,
+        proposals: &mut Proposals,
+        members: &Membership,
+        rules: (bool, u64),
+        tick: u64,
+        responses: &mut Vec<ProposalResponse>,
+    ) {
+        let mut current = Vec::new();
+        self.propose_next(replica, proposals, members, rules, tick, &mut current);
+        responses.extend(current.into_iter().map(Into::into));
     }
 }
 

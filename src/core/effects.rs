@@ -7,11 +7,11 @@ use ringd_storage::payload::FormatLevel;
 use crate::disk::repair::ValueMessage;
 use crate::etcd::trial::Stage;
 use crate::event::{
-    ClientToken, ComparisonResult, ErasureTask, Install, LostValueConsequence, LostWatcher, ProposalResponse,
-    WatchEvent,
+    ClientToken, ComparisonResult, ErasureTask, Install, LostValueConsequence, LostWatcher, WatchEvent,
 };
 #[cfg(doc)]
 use crate::input::Input;
+use crate::outcome::ProposalResponse;
 use crate::raft::entries::Append;
 use crate::raft::message::{MessageRejection, PeerMessage};
 use crate::v3;

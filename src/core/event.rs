@@ -7,17 +7,16 @@ use std::rc::Rc;
 
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::payload::{AlarmRecord, FormatLevel};
+use ringd_storage::payload::FormatLevel;
 
-use crate::cluster::membership::MemberRejection;
 use crate::raft::message::{MessageType, PeerMessage};
-use crate::v2::auth::{V2AuthRejection, V2AuthResponse};
-use crate::v2::{Event, Fired, PathWatcherId, StoreError};
+use crate::v2::{Fired, PathWatcherId};
 use crate::v3;
 
 #[doc(hidden)]
 pub use crate::compat::ProposalAnswer;
 pub use crate::node::compat::{Effects, Input, Notice};
+pub use crate::outcome::compat::{ProposalFailure, ProposalOutcome, ProposalResponse};
 
 /// Identifies a client's request. The core returns the token with the answer and never interprets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -41,29 +40,6 @@ pub enum SnapshotLimit {
     Any,
     /// Only a full snapshot. Further incremental layers would use up the space that a full snapshot needs.
     FullOnly,
-}
-
-pub enum ProposalOutcome {
-    /// The result of a write to the v2 key space, which is the same on all members.
-    V2(Result<Rc<Event>, StoreError>),
-    /// The result of a change of the v2 API's users and roles, which is the same on all members.
-    Auth(Result<V2AuthResponse, V2AuthRejection>),
-    Members(Result<(), MemberRejection>),
-    /// There is no result.
-    Failed(ProposalFailure),
-    /// The result of a write to the v3 key space, which is the same on all members.
-    V3(Result<v3::Response, v3::Rejection>),
-    /// The alarm that was activated or deactivated. `None` if an alarm to be deactivated was not active, or if the member of an
-    /// alarm to be activated doesn't exist.
-    Alarm(Option<AlarmRecord>),
-    /// The requested member is the leader.
-    LeaderMoved,
-    /// The cluster version was set.
-    ClusterVersion,
-    /// The snapshot of [`Input::Defragment`] has replaced the older ones.
-    Defragmented,
-    /// The state no longer has the erased history, and the members remove it from their files.
-    ErasureBegun,
 }
 
 /// A notification for a watcher.
@@ -96,32 +72,6 @@ impl WatchEvent {
             // The key space contains the events of v3 watchers.
             Self::V3(_) => 0,
         }
-    }
-}
-
-/// The reason why a proposal has no result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProposalFailure {
-    /// No quorum has confirmed the proposal in time. It may still be applied later.
-    Timeout,
-    /// Nothing was proposed, because there is no leader or the leader accepts no more proposals. The client can try again.
-    NotProposed,
-    /// Nothing was proposed, because a member can't read the command. The text for the client names this member and the remedy.
-    Unsupported(Rc<str>),
-    /// The request needs a damaged value. The text for the client names the key, and says whether the write has had an effect.
-    DamagedValue(Rc<str>),
-    /// The requested snapshot wasn't written. The text for the client names the cause.
-    NoSnapshot(&'static str),
-}
-
-pub struct ProposalResponse {
-    pub token: ClientToken,
-    pub outcome: ProposalOutcome,
-}
-
-impl ProposalResponse {
-    pub(super) const fn failed(token: ClientToken, failure: ProposalFailure) -> Self {
-        Self { token, outcome: ProposalOutcome::Failed(failure) }
     }
 }
 

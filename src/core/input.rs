@@ -21,7 +21,7 @@ use crate::v3;
 use crate::{
     effects::{Effects, Notice},
     event::ErasureTask,
-    event::ProposalResponse,
+    outcome::ProposalResponse,
 };
 
 /// Everything that can happen to a node. An input only changes the state, and [`crate::node::Node::poll_effects`] returns the effects.

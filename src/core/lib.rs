@@ -28,6 +28,8 @@ pub mod history;
 pub mod input;
 pub mod node;
 #[doc(hidden)]
+pub mod outcome;
+#[doc(hidden)]
 pub mod raft;
 #[doc(hidden)]
 pub mod state;

@@ -14,7 +14,7 @@ use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::command::Proposal;
 
 use super::membership::{Member, MemberChange};
-use crate::event::ProposalFailure;
+use crate::outcome::ProposalFailure;
 use crate::raft::entries::{ChangeAction, ConfChangeEntry, Entry, EntryType};
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::replica::Replica;

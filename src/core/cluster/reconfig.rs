@@ -16,7 +16,8 @@ use super::membership::{MemberChange, MemberRejection, Membership};
 use super::removal_reports::RemovalReports;
 use crate::effects::Notice;
 use crate::etcd::change::translate_change;
-use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
+use crate::event::{ClientToken, Standing};
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::entries::{ChangeAction, Entry, EntryType, proposed_change, set_change};
 use crate::raft::proposals::Proposals;
 use crate::raft::replica::Replica;
@@ -70,7 +71,7 @@ impl Reconfig {
     }
 
     /// Fails requests from before `tick` that are still waiting, and stops waiting for a change that was proposed before `tick`.
-    pub fn expire(&mut self, tick: u64, responses: &mut Vec<ProposalResponse>) {
+    pub(crate) fn expire_changes(&mut self, tick: u64, responses: &mut Vec<ProposalResponse>) {
         while self.waiting.front().is_some_and(|front| front.since_tick < tick) {
             let late = self.waiting.pop_front().expect("front exists");
             responses.push(ProposalResponse::failed(late.token, ProposalFailure::Timeout));
@@ -83,7 +84,7 @@ impl Reconfig {
     /// Proposes the next valid change, if there is a leader and no other change in progress. `strict` enables the check of
     /// `--strict-reconfig-check`, and `learners_max` is the maximum number of learners that are only promoted at a client's
     /// request. `proposals` must not have queued entries.
-    pub fn advance(
+    pub(crate) fn propose_next(
         &mut self,
         replica: &mut Replica,
         proposals: &mut Proposals,
@@ -147,7 +148,7 @@ impl Reconfig {
         }
     }
 
-    /// Whether [`Reconfig::advance`] would process a change now.
+    /// Whether a change can be proposed now.
     #[must_use]
     pub fn is_ready(&self, replica: &Replica) -> bool {
         !self.waiting.is_empty()

@@ -27,7 +27,7 @@ use super::change::EtcdChange;
 use super::check_step::CheckStep;
 use super::request::{AuthRequest, Header, Request, decode};
 use crate::effects::{Effects, Notice};
-use crate::event::{ProposalFailure, ProposalOutcome};
+use crate::outcome::{ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
 use crate::state::machine::Machine;

@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 
 use crate::cluster::membership::Membership;
-use crate::event::ProposalOutcome;
 use crate::history::replay::ReplayedEntry;
+use crate::outcome::compat::ProposalOutcome;
 use crate::v2::{Action, NodeView};
 use crate::v3::Body;
 use base64::Engine as _;

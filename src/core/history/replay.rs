@@ -25,7 +25,8 @@ use ringd_storage::snapshot::{
 };
 
 use crate::effects::Effects;
-use crate::event::{ClientToken, ProposalOutcome};
+use crate::event::ClientToken;
+use crate::outcome::compat::ProposalOutcome;
 use crate::raft::entries::{Entry, EntryType, entry_from_record, entry_ref};
 use crate::raft::proposals::Proposals;
 use crate::raft::raft_log::RaftLog;
@@ -147,7 +148,7 @@ impl Replay {
             self.provide_values()?;
             self.machine.resume_entry(&mut self.effects);
         }
-        let outcome = self.effects.answers.pop().map(|response| response.outcome);
+        let outcome = self.effects.answers.pop().map(|response| response.outcome.into());
         let mut changes = EntryChanges { outcome, ..EntryChanges::default() };
         self.take_events(&mut changes);
         self.machine.store.clear_some();

@@ -233,7 +233,6 @@ impl Effects {
     fn swap_with(&mut self, current: &mut effects::Effects) {
         swap(&mut self.messages, &mut current.messages);
         swap(&mut self.appends, &mut current.appends);
-        swap(&mut self.answers, &mut current.answers);
         swap(&mut self.watch_events, &mut current.watch_events);
         swap(&mut self.reads_ready, &mut current.reads_ready);
         swap(&mut self.reads_failed, &mut current.reads_failed);
@@ -245,6 +244,9 @@ impl Effects {
         swap(&mut self.requested_values, &mut current.requested_values);
         swap(&mut self.lost_watchers, &mut current.lost_watchers);
         swap(&mut self.fatal, &mut current.fatal);
+
+        let own = self.answers.drain(..).map(Into::into).collect();
+        self.answers.extend(std::mem::replace(&mut current.answers, own).into_iter().map(Into::into));
 
         let own = self.notices.drain(..).map(Into::into).collect();
         let others = std::mem::replace(&mut current.notices, own);

@@ -2,7 +2,8 @@
 //!
 //! A request is answered by a snapshot that has started after it, when the older snapshots are deleted.
 
-use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::event::ClientToken;
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 
 /// The waiting clients, by the progress of their snapshot.
 #[derive(Debug, Default)]

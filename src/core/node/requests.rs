@@ -14,7 +14,8 @@ use crate::effects::Effects;
 use crate::etcd::checks::Checks;
 use crate::etcd::encode::{has_v2, internal_write};
 use crate::etcd::trial::Stage;
-use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::event::ClientToken;
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 
 impl Node {
     /// Sets the client that the next proposal records.
@@ -180,7 +181,14 @@ impl Node {
         let has_other_limits = machine.format_level >= FormatLevel::LEVEL_4;
         let learners_max = if has_other_limits { config.learners_max } else { config.learners_max.min(1) };
         let rules = (config.strict_reconfig_check, learners_max);
-        self.reconfig.advance(replica, &mut machine.proposals, &machine.members, rules, *tick, &mut effects.answers);
+        self.reconfig.propose_next(
+            replica,
+            &mut machine.proposals,
+            &machine.members,
+            rules,
+            *tick,
+            &mut effects.answers,
+        );
     }
 
     /// Starts ReadIndex rounds for waiting lease renewals and reads.
@@ -229,7 +237,7 @@ impl Node {
         let (mut late, mut late_renewals) = (Vec::new(), Vec::new());
         if let Some(oldest) = self.oldest_request_tick() {
             self.shared.machine.proposals.expire(oldest, &mut late);
-            self.reconfig.expire(oldest, &mut self.early_effects.answers);
+            self.reconfig.expire_changes(oldest, &mut self.early_effects.answers);
             self.leases.renewals.expire(oldest, &mut late_renewals);
         }
         self.trial.expire_dropped_writes(&mut self.shared, &mut late);

@@ -7,7 +7,7 @@ use ringd_storage::payload::command::{Command, Proposal};
 use super::NodeConfig;
 use crate::cluster::format_levels::FormatLevels;
 use crate::etcd::encode::has_request;
-use crate::event::ProposalFailure;
+use crate::outcome::ProposalFailure;
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
 

@@ -15,12 +15,11 @@ use crate::cluster::bootstrap::{append_alone, bootstrap_log};
 use crate::cluster::cluster_version;
 use crate::cluster::membership::{Member, MemberChange, MemberRejection};
 use crate::effects::{Effects, Notice};
-use crate::event::{
-    ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotLimit, SnapshotSummary, Standing,
-};
+use crate::event::{ClientToken, SnapshotLimit, SnapshotSummary, Standing};
 use crate::input::Input;
 use crate::node::snapshots::SnapshotKind;
 use crate::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::entries::{Append, Entry as RaftEntry, ReadyNumber, entry_from_record};
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::raft_log::RaftLog;

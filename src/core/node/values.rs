@@ -22,7 +22,8 @@ use super::snapshots::Snapshots;
 use super::start::Start;
 use crate::disk::repair::{Repair, ValueMessage};
 use crate::effects::{Effects, Notice};
-use crate::event::{ClientToken, LostValueConsequence, ProposalFailure, ProposalResponse};
+use crate::event::{ClientToken, LostValueConsequence};
+use crate::outcome::{ProposalFailure, ProposalResponse};
 use crate::state::machine::Machine;
 use crate::v3::{KeyValue, orders_by_value};
 

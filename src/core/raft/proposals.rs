@@ -19,8 +19,6 @@ use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
 
 use self::pending::Pending;
-#[doc(hidden)]
-pub use self::repetition::REFUSED_BY_LEADER;
 use super::entries::ENTRY_ROOM_BYTES;
 use crate::etcd::encode::encode_proposal;
 use crate::event::ClientToken;

@@ -5,8 +5,9 @@
 use std::cell::{Cell, RefCell};
 
 use crate::core::effects::Effects;
-use crate::core::event::{ClientToken, LostWatcher, ProposalResponse, WatchEvent};
+use crate::core::event::{ClientToken, LostWatcher, WatchEvent};
 use crate::core::node::Node;
+use crate::core::outcome::ProposalResponse;
 use crate::shell::host::notify::Notify;
 
 /// The results of one or more turns, in their order.

@@ -5,8 +5,8 @@
 //! cut off, and single messages may be lost. Nothing is promised while a leader is sick but still heard.
 
 use ringd_core::effects::Effects;
-use ringd_core::event::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use ringd_core::input::Input;
+use ringd_core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use ringd_core::raft::entries::Append;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::log::record::{EntryKind, EntryRef, Record};

@@ -5,8 +5,9 @@
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
 
 use ringd_core::cluster::membership::{MemberChange, MemberRejection};
-use ringd_core::event::{ClientToken, ProposalOutcome};
+use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
+use ringd_core::outcome::ProposalOutcome;
 use ringd_storage::ids::MemberId;
 
 use crate::events::{HostId, MILLI, SECOND, SimEvent};

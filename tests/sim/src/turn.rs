@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use ringd_core::cluster::membership::Membership;
 use ringd_core::effects::Notice;
-use ringd_core::event::{ComparisonResult, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent};
+use ringd_core::event::{ComparisonResult, WatchEvent};
 use ringd_core::input::Input;
+use ringd_core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use ringd_core::raft::message::MessageRejection;
 use ringd_core::state::machine::Machine;
 use ringd_core::state::state_hash::items_of;
@@ -607,9 +608,10 @@ impl Simulation {
             | ProposalOutcome::ClusterVersion => V2Response::Unknown,
             ProposalOutcome::Failed(failure) => match failure {
                 ProposalFailure::Timeout | ProposalFailure::DamagedValue(_) => V2Response::Unknown,
-                ProposalFailure::NotProposed | ProposalFailure::Unsupported(_) | ProposalFailure::NoSnapshot(_) => {
-                    V2Response::NotDone
-                }
+                ProposalFailure::NotProposed
+                | ProposalFailure::NoRoomAtLeader
+                | ProposalFailure::Unsupported(_)
+                | ProposalFailure::NoSnapshot(_) => V2Response::NotDone,
             },
         }
     }

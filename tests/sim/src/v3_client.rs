@@ -10,8 +10,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ringd_core::disk::log_manager::{Admission, SizeChange};
-use ringd_core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
+use ringd_core::outcome::{ProposalFailure, ProposalOutcome};
 use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::v3::auth::AuthStoreRejection;
 use ringd_core::v3::{
@@ -573,9 +574,9 @@ impl Simulation {
         }
         let response = match outcome {
             ProposalOutcome::V3(result) => self.v3_response(host, result.clone()),
-            ProposalOutcome::Failed(ProposalFailure::NotProposed | ProposalFailure::Unsupported(_)) => {
-                V3Response::NotDone
-            }
+            ProposalOutcome::Failed(
+                ProposalFailure::NotProposed | ProposalFailure::NoRoomAtLeader | ProposalFailure::Unsupported(_),
+            ) => V3Response::NotDone,
             _ => V3Response::Unknown,
         };
         self.send_v3_response(token, response);

@@ -9,7 +9,7 @@ use ringd_storage::payload::v3::{Op, Txn, Write};
 use ringd_storage::payload::v3_auth::By;
 
 use super::{Envelope, Progress};
-use crate::event::{ProposalFailure, ProposalOutcome};
+use crate::outcome::{ProposalFailure, ProposalOutcome};
 use crate::state::machine::Machine;
 use crate::v3::Rejection;
 use crate::v3::auth::AccessRequest;

@@ -12,8 +12,8 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, KeyWrite, ProposalId, Write
 use super::bcrypt::PasswordHasher;
 use crate::etcd::encode::encode_proposal;
 use crate::etcd::fields::push_field;
-use crate::event::{ProposalFailure, ProposalOutcome};
 use crate::history::replay::Replay;
+use crate::outcome::compat::{ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
 use crate::v2::{PATH_BYTES_MAX, StoreOptions, etcd_expiry_seq};

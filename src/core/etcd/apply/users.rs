@@ -12,7 +12,7 @@ use super::bcrypt::{PASSWORD_BYTES_MAX, PasswordHasher};
 use super::{Envelope, Progress};
 use crate::effects::{Effects, Notice};
 use crate::etcd::request::AuthRequest;
-use crate::event::ProposalOutcome;
+use crate::outcome::ProposalOutcome;
 use crate::state::machine::Machine;
 use crate::v3::auth::{AccessRequest, AuthStoreRejection, StoredUser};
 use crate::v3::{Body, Rejection, Response};

@@ -11,7 +11,7 @@ use super::Progress;
 use crate::cluster::membership::Membership;
 use crate::effects::{Effects, Notice};
 use crate::etcd::request::{Request, decode};
-use crate::event::{ProposalFailure, ProposalOutcome};
+use crate::outcome::{ProposalFailure, ProposalOutcome};
 use crate::state::machine::Machine;
 use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, PATH_BYTES_MAX, Store, StoreErrorCode};

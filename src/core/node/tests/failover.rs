@@ -4,7 +4,6 @@ use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Write;
 
 use super::*;
-use crate::raft::proposals::REFUSED_BY_LEADER;
 use crate::raft::replica::intake::LogRoom;
 
 const LEADER_GONE: Input<'static> = Input::PeerGone { member: MemberId::new(1) };
@@ -100,7 +99,7 @@ fn a_write_that_never_fits_fails_at_once_and_alone() {
         }
         cluster.run();
 
-        let refusal = Some(ProposalFailure::Unsupported(REFUSED_BY_LEADER.into()));
+        let refusal = Some(ProposalFailure::NoRoomAtLeader);
         assert_eq!(cluster.results(1), [(1, refusal), (0, None), (2, None)]);
         assert_eq!(cluster.value(1, "/1"), None);
     }

@@ -10,14 +10,11 @@ use ringd_storage::payload::command::Proposal;
 
 use super::pending::PendingProposal;
 use super::{Proposals, is_renewal};
-use crate::event::{ClientToken, ProposalFailure, ProposalResponse};
+use crate::event::ClientToken;
+use crate::outcome::{ProposalFailure, ProposalResponse};
 use crate::raft::entries::{Entry, EntryType};
 use crate::raft::numbering::{Reply, Stamp};
 use crate::raft::replica::Replica;
-
-/// The text of the [`ProposalFailure::Unsupported`] for a write that the leader has refused.
-pub const REFUSED_BY_LEADER: &str = "etcdserver: the log of the leader has no room for this request, which has had no effect; \
-                                     check the leader's disk space and its --max-request-bytes";
 
 impl Proposals {
     /// Numbers and repeats all further proposals. All members must support format level 7.
@@ -91,9 +88,10 @@ impl Proposals {
                 let positions = end_of(after)..end_of(last.max(after));
                 let refused: Vec<_> = self.pending.all.drain(positions).collect();
 
-                let failure = ProposalFailure::Unsupported(REFUSED_BY_LEADER.into());
                 let clients = refused.iter().filter_map(|proposal| self.take_waiter(self.seq_of(proposal.number)));
-                responses.extend(clients.map(|waiter| ProposalResponse::failed(waiter.token, failure.clone())));
+                responses.extend(
+                    clients.map(|waiter| ProposalResponse::failed(waiter.token, ProposalFailure::NoRoomAtLeader)),
+                );
                 Some(self.seq_of(refused.first()?.number)..=self.seq_of(refused.last()?.number))
             }
             _ => None,

@@ -10,7 +10,8 @@ use ringd_storage::mutation::ProgressMutation;
 
 use super::Replica;
 use crate::effects::{Effects, Notice};
-use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::event::ClientToken;
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 
 /// No shorter sync counts as stalled, whatever the timeouts are. This is ten times as long as a sync on a healthy disk.
 const DISK_STALL_MS_MIN: u64 = 500;

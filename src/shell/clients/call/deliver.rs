@@ -5,8 +5,8 @@
 
 use std::rc::Rc;
 
-use crate::core::event::{ClientToken, LostWatcher, ProposalFailure, ProposalOutcome, ProposalResponse};
-use crate::core::raft::proposals::REFUSED_BY_LEADER;
+use crate::core::event::{ClientToken, LostWatcher};
+use crate::core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::core::v2::Event;
 use crate::metrics::{self, LoopStep};
 use crate::shell::clients::frontend::Frontend;
@@ -51,8 +51,9 @@ fn deliver(front: &'static Frontend) {
     let connections = front.connections.borrow();
     for ProposalResponse { token, outcome } in responses.drain(..) {
         // As in etcd, a request that is rejected for its content isn't a failed proposal.
-        if matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed))
-            || matches!(&outcome, ProposalOutcome::Failed(ProposalFailure::Unsupported(why)) if **why == *REFUSED_BY_LEADER)
+        if let ProposalOutcome::Failed(
+            ProposalFailure::Timeout | ProposalFailure::NotProposed | ProposalFailure::NoRoomAtLeader,
+        ) = outcome
         {
             metrics::add(&front.member.metrics.proposals_failed, 1);
         }

@@ -4,9 +4,12 @@ use std::time::Instant;
 
 use crate::api::timeout::TimedOutRequest;
 use crate::api::v3::status::{self, Code, Status};
-use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
+
+pub const NO_ROOM_AT_LEADER: &str = "etcdserver: the log of the leader has no room for this request, which has had no effect; \
+                                     check the leader's disk space and its --max-request-bytes";
 
 /// Describes why a request without a result has timed out.
 pub fn timed_out(front: &Frontend, begun: Instant) -> TimedOutRequest {
@@ -25,6 +28,9 @@ pub fn timed_out(front: &Frontend, begun: Instant) -> TimedOutRequest {
 pub fn failure(front: &Frontend, outcome: &ProposalOutcome, begun: Instant) -> Status {
     match outcome {
         ProposalOutcome::Failed(ProposalFailure::NotProposed) => status::NO_LEADER,
+        ProposalOutcome::Failed(ProposalFailure::NoRoomAtLeader) => {
+            Status::new(Code::Unavailable, NO_ROOM_AT_LEADER.to_owned())
+        }
         ProposalOutcome::Failed(ProposalFailure::Unsupported(why)) => {
             Status::new(Code::Unavailable, why.as_ref().to_owned())
         }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::calls::{Calls, Starved};
 use super::state::{ResponseFormat, State};
 use crate::api::v3::status::Status;
-use crate::core::event::ProposalOutcome;
+use crate::core::outcome::ProposalOutcome;
 use crate::core::step::Step;
 use crate::core::v3::WatcherId;
 use crate::shell::clients::CallId;

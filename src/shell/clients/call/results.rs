@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::mailbox::Mailboxes;
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::Status;
-use crate::core::event::ProposalOutcome;
+use crate::core::outcome::ProposalOutcome;
 use crate::core::v2::{Event, PathWatcherId};
 use crate::core::v3::{KeyValue, WatcherId};
 use crate::shell::auth::passwords::PasswordResult;

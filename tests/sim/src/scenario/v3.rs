@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 
-use ringd_core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
+use ringd_core::outcome::{ProposalFailure, ProposalOutcome};
 use ringd_core::v3::{Body, Response};
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};

@@ -12,7 +12,7 @@ use glommio::timer::Timer;
 use ringd_storage::ids::{LeaseId, MemberId};
 use ringd_storage::payload::v3::Write;
 
-use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::v3::{Body, Rejection, Response};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, in_name_of};

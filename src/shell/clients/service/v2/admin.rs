@@ -9,12 +9,14 @@ use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;
 use crate::core::cluster::membership::{MemberChange, MemberRejection};
 use crate::core::disk::log_manager::{Admission, WriteRejection};
-use crate::core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use crate::core::event::ClientToken;
 use crate::core::input::Input;
+use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::v2::auth::V2AuthRejection;
 use crate::shell::auth::credentials::Api;
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::failure::NO_ROOM_AT_LEADER;
 use crate::shell::clients::call::responder::{Form, Responder, ResponseContext};
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
@@ -338,6 +340,7 @@ pub fn render_outcome(
             (status, message)
         }
         (_, ProposalOutcome::Failed(ProposalFailure::Unsupported(why))) => (500, why.as_ref().to_owned()),
+        (_, ProposalOutcome::Failed(ProposalFailure::NoRoomAtLeader)) => (500, NO_ROOM_AT_LEADER.to_owned()),
         // As in etcd, the response doesn't describe other errors.
         _ => (500, INTERNAL.to_owned()),
     };

@@ -13,7 +13,7 @@ use crate::api::v2::keys::{KeysRequest, event_status, parse, render_event};
 use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, render_get};
 use crate::api::v2::params;
 use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
-use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::state::memory_quota::MemoryNeed;
 use crate::core::v2::{Event, Store, growth_max};
 use crate::core::v3::KeyValue;
@@ -22,7 +22,7 @@ use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionReq
 use crate::shell::auth::credentials::Sender;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::failure::timed_out;
+use crate::shell::clients::call::failure::{NO_ROOM_AT_LEADER, timed_out};
 use crate::shell::clients::call::responder::{AT_ONCE_BYTES, Form, ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::state::HttpCall;
@@ -320,6 +320,9 @@ fn render_outcome(
         ProposalOutcome::V2(Err(error)) => return front.responder.store_error(out, error, context),
         ProposalOutcome::Failed(ProposalFailure::NotProposed) => {
             ApiError::request(ErrorCode::RaftInternal, "etcdserver: no leader")
+        }
+        ProposalOutcome::Failed(ProposalFailure::NoRoomAtLeader) => {
+            ApiError::request(ErrorCode::RaftInternal, NO_ROOM_AT_LEADER)
         }
         ProposalOutcome::Failed(ProposalFailure::Unsupported(why) | ProposalFailure::DamagedValue(why)) => {
             ApiError::request(ErrorCode::RaftInternal, why.as_ref())

@@ -11,7 +11,7 @@ use super::kv;
 use crate::api::v3::auth::{self, AuthCall};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
-use crate::core::event::ProposalOutcome;
+use crate::core::outcome::ProposalOutcome;
 use crate::core::v3::auth::{Permission, ROOT, StoredUser};
 use crate::core::v3::{Body, Response};
 use crate::shell::auth::passwords::{PasswordResult, PasswordTask, TokenRequest};

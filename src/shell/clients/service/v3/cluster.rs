@@ -14,7 +14,7 @@ use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 
 use super::kv::origin;
-use crate::core::event::ProposalOutcome;
+use crate::core::outcome::ProposalOutcome;
 use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::service::etcd::{leases, promotion};
 

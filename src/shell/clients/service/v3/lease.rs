@@ -9,7 +9,7 @@ use super::kv::{origin, propose};
 use crate::api::v3::lease;
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
-use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{Body, LeaseRenewal, Rejection};
 use crate::shell::clients::CallId;

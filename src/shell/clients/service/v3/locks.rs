@@ -18,7 +18,7 @@ use crate::api::v3::locks::{self, LockEntry, LockPosition};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::disk::log_manager::{Admission, SizeChange};
-use crate::core::event::ProposalOutcome;
+use crate::core::outcome::ProposalOutcome;
 use crate::core::v3::auth::Login;
 use crate::core::v3::{Body, Response, WatchRequest, WatcherId};
 use crate::shell::clients::CallId;
