@@ -123,7 +123,7 @@ impl Reconfig {
             }
 
             let proposed = if proposals.is_numbered() {
-                proposals.add_change(proposal, entry);
+                proposals.add_change(proposal, entry, tick);
                 Ok(())
             } else {
                 replica.propose_entries(vec![entry])

@@ -239,6 +239,11 @@ impl Node {
             self.shared.machine.proposals.expire(oldest, &mut late);
             self.reconfig.expire_changes(oldest, &mut self.early_effects.answers);
             self.leases.renewals.expire(oldest, &mut late_renewals);
+
+            // A leader waits for its decisions about leases without a timeout.
+            if !self.is_leader() {
+                self.shared.machine.proposals.expire_pending(oldest);
+            }
         }
         self.trial.expire_dropped_writes(&mut self.shared, &mut late);
 

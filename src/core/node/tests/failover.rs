@@ -115,6 +115,22 @@ fn the_last_message_is_repeated_without_further_writes() {
 }
 
 #[test]
+fn a_follower_keeps_its_own_proposals_only_until_the_timeout() {
+    let mut cluster = TestCluster::of_three();
+    let before = cluster.nodes[0].applied().get();
+    cluster.isolated.push(1);
+    for ticks in [5, cluster.nodes[1].config().request_timeout_ticks - 4] {
+        cluster.nodes[1].shared.propose(Command::Expire { limit: 0 });
+        cluster.run();
+        cluster.tick(ticks as usize);
+    }
+
+    cluster.isolated.pop();
+    cluster.tick(2);
+    assert_eq!(cluster.nodes[0].applied().get(), before + 1);
+}
+
+#[test]
 fn a_restarted_proposer_is_not_mistaken_for_its_earlier_process() {
     let mut cluster = TestCluster::of_three();
     for _ in 0..2 {

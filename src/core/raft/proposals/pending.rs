@@ -25,6 +25,7 @@ pub(super) struct PendingProposal {
     pub context: Bytes,
     /// False for the member's own decisions, which depend on the term, and if a snapshot may contain the proposal's effect.
     pub outlives_term: bool,
+    pub since_tick: u64,
 }
 
 #[derive(Debug, Default)]

@@ -43,9 +43,21 @@ impl Proposals {
     }
 
     /// Adds the membership change that has just got its identifier from [`Self::reserve`].
-    pub(crate) fn add_change(&mut self, id: ProposalId, Entry { entry_type: kind, data, context, .. }: Entry) {
+    pub(crate) fn add_change(
+        &mut self,
+        id: ProposalId,
+        Entry { entry_type: kind, data, context, .. }: Entry,
+        tick: u64,
+    ) {
         let number = self.number_of(id.seq);
-        self.pending.all.push_back(PendingProposal { number, kind, data, context, outlives_term: true });
+        self.pending.all.push_back(PendingProposal {
+            number,
+            kind,
+            data,
+            context,
+            outlives_term: true,
+            since_tick: tick,
+        });
     }
 
     /// Sends the proposals that are due to the leader. [`Self::may_send_in`] must permit that.
@@ -61,7 +73,14 @@ impl Proposals {
             let (id, _) = Proposal::decode_head(&data).expect("this node encoded it");
             let outlives_term = self.is_awaited(id);
             let (number, kind) = (self.number_of(id.seq), EntryType::EntryNormal);
-            self.pending.all.push_back(PendingProposal { number, kind, data, context, outlives_term });
+            self.pending.all.push_back(PendingProposal {
+                number,
+                kind,
+                data,
+                context,
+                outlives_term,
+                since_tick: tick,
+            });
         }
         (self.queued, self.queued_from_seq) = (queued, self.next_seq());
 
@@ -109,6 +128,12 @@ impl Proposals {
         let seqs = self.waiters().filter(|(_, waiter)| tokens.contains(&waiter.token)).map(|(seq, _)| seq).collect();
         let clients = self.give_up(&seqs).into_iter();
         responses.extend(clients.map(|token| ProposalResponse::failed(token, ProposalFailure::Timeout)));
+    }
+
+    /// Stops repeating the proposals that were first sent before `tick`. The node makes its own ones again after a timeout, so they
+    /// would accumulate while it applies nothing.
+    pub(crate) fn expire_pending(&mut self, tick: u64) {
+        while self.pending.all.pop_front_if(|first| first.since_tick < tick).is_some() {}
     }
 
     /// Reports that a snapshot has replaced entries up to this term. It doesn't show which proposals were among them.
