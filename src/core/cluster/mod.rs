@@ -1,6 +1,6 @@
 //! Who belongs to the cluster, and what its members agree on: the member list and its changes ([`membership`], [`reconfig`]), the
 //! first and later starts ([`bootstrap`], [`restart`]), members that have lost their data ([`rejoin`], [`presence`]), the
-//! cluster version and the format level.
+//! cluster version, the format level, and streams that don't answer ([`silence`]).
 //!
 //! It may use `raft`, `state` and `etcd`.
 
@@ -17,3 +17,5 @@ pub mod reconfig;
 pub mod rejoin;
 mod removal_reports;
 pub mod restart;
+#[doc(hidden)]
+pub mod silence;

@@ -18,6 +18,7 @@ use ringd_storage::ids::{MemberId, RaftIndex};
 
 use crate::config::url::Url;
 use crate::core::cluster::membership::{Connection, MemberChange, Membership};
+use crate::core::cluster::silence::Silence;
 use crate::core::disk::repair::ValueMessage;
 use crate::core::node::Node;
 use crate::core::raft::message::PeerMessage;
@@ -71,8 +72,7 @@ pub struct Peer {
     connected: Cell<Option<Instant>>,
     /// The process at the other end of that stream, if its version says so.
     pub process: Cell<Option<u64>>,
-    /// The time since the last received data. Adds up the intervals between probes, because this process may have been paused.
-    pub silence: Cell<Duration>,
+    pub silence: Cell<Silence>,
     /// The stream has been silent for so long that it may be dead.
     pub suspected: Notify,
     /// Whether the member has left the cluster, so that its tasks end.
@@ -280,7 +280,7 @@ impl Peers {
     pub fn absent(&self) -> Vec<MemberId> {
         const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-        let is_absent = |peer: &Peer| !peer.is_connected() || peer.silence.get() > SILENCE_MAX;
+        let is_absent = |peer: &Peer| !peer.is_connected() || peer.silence.get().duration() > SILENCE_MAX;
         self.book.borrow().values().filter(|peer| is_absent(peer)).map(|peer| peer.id).collect()
     }
 

@@ -16,13 +16,12 @@ use super::tls;
 use super::tls::files::TlsContext;
 use super::transfer::limited;
 use crate::config::url::Url;
+use crate::core::cluster::silence::SILENCE_LIMIT;
 
 /// Time limit for connecting a socket to one address.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// Pause between attempts to connect to a Unix socket whose listener has a full queue.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
-/// A connection without any acknowledgement for this time is considered dead, as in etcd.
-pub const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Connects to a URL, with TLS if its scheme requires that.
 ///

@@ -16,8 +16,9 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::log::rejoin_notes::Loss;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
-use super::{admission, book, etcd, probes, snapshots};
+use super::{admission, book, etcd, snapshots};
 use crate::core::cluster::presence::{Objection, Presence};
+use crate::core::cluster::silence::{PROBE_PERIOD_MIN, SILENCE_LIMIT};
 use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Standing;
 use crate::core::input::Input;
@@ -28,7 +29,6 @@ use crate::shell::clients::connection::engine::ServeMember;
 use crate::shell::clients::transport::Opening;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
-use crate::shell::net::dial::SILENCE_LIMIT;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
@@ -279,7 +279,7 @@ async fn receive_messages(
     mut inbox: BytesMut,
 ) -> io::Result<()> {
     let (mut since_yield, mut unfinished) = (0, None::<Instant>);
-    let (period, mut answered) = (probes::period(streams), clock::monotonic());
+    let mut answered = clock::monotonic();
     loop {
         let mut ping = None;
         loop {
@@ -317,7 +317,7 @@ async fn receive_messages(
         let mut answer = Vec::new();
         if let Some(number) = ping {
             append_pong(&mut answer, number);
-        } else if !inbox.is_empty() && answered.elapsed() > period {
+        } else if !inbox.is_empty() && answered.elapsed() > PROBE_PERIOD_MIN {
             // On a slow link, the probes wait behind long frames.
             append_progress(&mut answer);
         }

@@ -143,7 +143,7 @@ async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::R
     admission::send_generations(streams, peer);
     peer.announce_capacity(&streams.member.node.borrow());
     let sending = pump(streams, peer, &mut stream, BytesMut::from(&rest[..]));
-    Ok(or(sending, probes::find_dead_stream(streams, peer, url)).await)
+    Ok(or(sending, async { probes::ask_when_silent(streams, peer, url).await }).await)
 }
 
 /// Opens a stream. Also returns the bytes that followed the response to the handshake.
@@ -317,10 +317,10 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
         match outcome {
             Err(error) => return error,
             Ok(()) if peer.gone.get() => return io::Error::other("this member has closed the stream"),
-            Ok(()) if peer.silence.get() > dial::SILENCE_LIMIT => {
-                return io::Error::new(io::ErrorKind::TimedOut, "it doesn't answer probes");
-            }
             Ok(()) => {}
+        }
+        if let Some(reason) = peer.silence.get().reason_to_close() {
+            return io::Error::new(io::ErrorKind::TimedOut, reason);
         }
     }
 }

@@ -9,12 +9,12 @@ use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use ringd_storage::ids::{ClusterId, MemberId};
 
 use crate::config::server::Config;
+use crate::core::cluster::silence::Silence;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
@@ -35,8 +35,7 @@ pub struct IncomingStream {
     pub from: MemberId,
     /// Wakes the task of the stream, for example after `over` was set.
     pub wake: Notify,
-    /// See [`Peer::silence`](crate::shell::member::outboxes::Peer::silence).
-    pub silence: Cell<Duration>,
+    pub silence: Cell<Silence>,
     /// Whether the task must close the stream: the member has opened a newer one, was removed or is silent, or this process
     /// is stopping.
     pub over: Cell<bool>,

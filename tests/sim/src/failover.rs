@@ -61,7 +61,7 @@ impl Simulation {
     /// Called at each tick of a host.
     pub(crate) fn observe_health(&mut self, host: HostId) {
         let hosts = 0..self.hosts.len() as HostId;
-        let is_linked = |one, other| !self.network.is_cut(one, other) && !self.network.is_cut(other, one);
+        let is_linked = |one, other| self.network.is_linked(one, other);
         let (group, others): (Vec<_>, Vec<_>) =
             hosts.partition(|other| is_linked(host, *other) && self.has_no_fault(*other));
 

@@ -127,8 +127,10 @@ impl Simulation {
                 }
             }
             FaultKind::Partition => {
-                let side = self.fault_rng(kind).below(1 << hosts);
-                self.partition(side, until);
+                match self.fault_rng(kind).below(1 << hosts) {
+                    0 => self.drop_streams(),
+                    side => self.partition(side, until),
+                }
                 self.count(kind);
             }
             FaultKind::PowerCut if self.fault_rng(kind).chance(BLACKOUT_PPM) => {
@@ -386,6 +388,7 @@ impl Simulation {
         self.note_disturbance();
         self.host_faults[at].crash_after = None;
         self.break_connections(host);
+        self.network.close_streams(host);
         let down = self.rng.range(50 * MILLI, 4 * SECOND);
         self.queue.plan(self.now + down, SimEvent::Start(host));
     }

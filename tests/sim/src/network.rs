@@ -4,8 +4,11 @@
 //! lost message doesn't affect the following ones. Proposals without numbers are never duplicated: streams don't duplicate,
 //! and members don't send them again.
 
+use std::time::Duration;
+
 use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
 use ringd_core::cluster::membership::BOOTSTRAP_TERM;
+use ringd_core::cluster::silence::Silence;
 use ringd_core::event::{Install, Standing};
 use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
@@ -16,7 +19,7 @@ use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SimEvent};
 use crate::marks::Mark;
 use crate::rng::Rng;
-use crate::simulation::{HOSTS_MAX, Simulation};
+use crate::simulation::{HOSTS_MAX, Simulation, TICK};
 
 /// Limits the size of messages to 1/16 of a segment. The core sends up to 1 MiB of entries at once, and a follower
 /// never accepts a message that doesn't fit into a segment. Segments are much smaller here than in production.
@@ -29,6 +32,8 @@ struct LinkState {
     /// When the last message arrives.
     last: Nanos,
     reordered_until: Nanos,
+    /// What the sender has seen since a firewall forgot its stream.
+    dead_stream: Option<Silence>,
 }
 
 pub struct Network {
@@ -57,6 +62,16 @@ impl Network {
         self.links[usize::from(from)][usize::from(to)].cut != 0
     }
 
+    /// Whether both directions work.
+    pub(crate) fn is_linked(&self, one: HostId, other: HostId) -> bool {
+        !self.is_cut(one, other) && !self.is_cut(other, one)
+    }
+
+    /// Reports the end of a process, whose successor opens new streams.
+    pub(crate) fn close_streams(&mut self, host: HostId) {
+        self.links[usize::from(host)].iter_mut().for_each(|link| link.dead_stream = None);
+    }
+
     /// Returns the number of a new cut, for [`Network::cut_link`].
     pub fn new_cut(&mut self) -> u32 {
         self.cuts += 1;
@@ -79,6 +94,7 @@ impl Network {
     pub fn heal(&mut self) {
         self.links.iter_mut().flatten().for_each(|link| {
             link.cut = 0;
+            link.dead_stream = None;
             link.reordered_until = 0;
         });
     }
@@ -173,6 +189,9 @@ impl Simulation {
     fn send_message_part(&mut self, from: HostId, to: HostId, message: PeerMessage) {
         let (loss, duplicate) = (self.config.loss_ppm, self.config.duplicate_ppm);
         let calm = self.healed_at.is_some();
+        if self.network.link(from, to).dead_stream.is_some() {
+            return;
+        }
         if self.network.is_cut(from, to) || !calm && self.fault_rng(FaultKind::Loss).chance(loss) {
             if !self.network.is_cut(from, to) {
                 self.count(FaultKind::Loss);
@@ -188,6 +207,41 @@ impl Simulation {
         }
         let at = self.arrival(from, to);
         self.queue.plan(at, SimEvent::Deliver(from, Box::new(message)));
+    }
+
+    /// Lets all streams between ringd's processes lose their messages, while new connections work.
+    pub(crate) fn drop_streams(&mut self) {
+        self.note(0, format_args!("a firewall forgets all streams"));
+        self.note_disturbance();
+
+        let running: Vec<_> = (0..self.hosts.len() as HostId).filter(|host| self.node(*host).is_some()).collect();
+        for &from in &running {
+            for &to in running.iter().filter(|to| **to != from) {
+                self.network.link(from, to).dead_stream.get_or_insert_default();
+            }
+        }
+    }
+
+    /// Probes the dead streams of a host, and replaces them when the core says so. Called at each tick.
+    pub(crate) fn probe_streams(&mut self, from: HostId) {
+        for to in 0..self.hosts.len() as HostId {
+            let Some(silence) = self.network.link(from, to).dead_stream.take() else { continue };
+            self.note_disturbance();
+
+            let mut silence = silence.after_probe(Duration::from_nanos(TICK));
+            let answers = self.network.is_linked(from, to) && self.node(to).is_some() && !self.is_paused(to);
+            if silence.needs_second_connection() && answers {
+                silence = silence.after_second_connection();
+            }
+
+            if let Some(reason) = silence.reason_to_close() {
+                self.note(from, format_args!("closes its stream to host {to}: {reason}"));
+                let (incarnation, member) = (self.hosts[usize::from(from)].incarnation, self.hosts[usize::from(to)].id);
+                self.queue.plan(self.now, SimEvent::Unreachable(from, incarnation, member));
+            } else {
+                self.network.link(from, to).dead_stream = Some(silence);
+            }
+        }
     }
 
     fn maybe_report_unreachable(&mut self, from: HostId, member: MemberId) {

@@ -356,6 +356,10 @@ impl ScenarioRunner {
                 }
                 Ok(())
             }
+            "drop-streams" => {
+                self.sim.drop_streams();
+                Ok(())
+            }
             "heal" => {
                 self.sim.network.heal();
                 Ok(())

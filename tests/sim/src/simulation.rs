@@ -644,6 +644,7 @@ impl Simulation {
         if self.is_running(host, incarnation) {
             self.write_side_files(host);
             self.advance_transfers(host);
+            self.probe_streams(host);
             self.observe_progress(host);
             self.observe_health(host);
             self.give_input(host, Input::Tick);

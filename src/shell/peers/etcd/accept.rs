@@ -10,9 +10,9 @@ use ringd_storage::ids::MemberId;
 
 use super::{Body, STALL_LIMIT, deliver, introduction, invalid, snapshot};
 use crate::api::json;
+use crate::core::cluster::silence::SILENCE_LIMIT;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
-use crate::shell::net::dial::SILENCE_LIMIT;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::peers::book;
