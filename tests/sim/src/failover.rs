@@ -44,18 +44,15 @@ impl Simulation {
         }
     }
 
-    /// Reports a broken stream, and the failure of the next attempt to connect. A firewall looks like a crash.
+    /// Reports a broken stream, and the failure of the next attempt to connect. A cut in either direction looks like a crash, so
+    /// the core gets more wrong reports than in the server.
     pub(crate) fn report_unreachable(&mut self, host: HostId, member: MemberId) {
         self.give_input(host, Input::PeerUnreachable { member });
 
         let is_down = |other| self.node(other).is_none() && !self.runs_etcd(other);
-        if self.host_of(member).is_some_and(|other| is_down(other) || self.are_separated(host, other)) {
+        if self.host_of(member).is_some_and(|other| is_down(other) || !self.network.is_linked(host, other)) {
             self.give_input(host, Input::PeerGone { member });
         }
-    }
-
-    fn are_separated(&self, one: HostId, other: HostId) -> bool {
-        self.network.is_cut(one, other) && self.network.is_cut(other, one)
     }
 
     /// Called at each tick of a host.
