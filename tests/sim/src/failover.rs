@@ -4,7 +4,10 @@
 //! A member is healthy if it belongs to a connected majority without faults of its own. Any other member may crash, pause, stop or be
 //! cut off, and single messages may be lost. Nothing is promised while a leader is sick but still heard.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ringd_core::effects::Effects;
+use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use ringd_core::raft::entries::Append;
@@ -15,8 +18,12 @@ use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{FormatLevel, ProposalId, codec};
 
 use crate::check::proposals::ProposalChecker;
-use crate::events::{HostId, SimEvent};
+use crate::events::{HostId, Nanos, SimEvent};
 use crate::simulation::{FailureClass, HOSTS_MAX, Simulation, TICK};
+
+/// The client of one in this many writes disconnects after [`SHORT_PATIENCE`].
+const IMPATIENT_EVERY: u32 = 8;
+const SHORT_PATIENCE: Nanos = 3 * TICK;
 
 #[derive(Default)]
 pub(crate) struct Failovers {
@@ -25,6 +32,10 @@ pub(crate) struct Failovers {
     first_seq: [u64; HOSTS_MAX],
     /// For how many ticks each host has been healthy.
     healthy_ticks: [u64; HOSTS_MAX],
+    /// The host, the token and the sequence number of each write of an impatient client, by client and request.
+    impatient: BTreeMap<(u16, u32), (HostId, ClientToken, u64)>,
+    /// The writes whose answers reach no client.
+    abandoned: BTreeSet<ClientToken>,
 }
 
 impl Simulation {
@@ -33,6 +44,33 @@ impl Simulation {
         let node = self.node(host).expect("the process is running");
         self.failovers.first_seq[usize::from(host)] = node.proposals_settled().1;
         self.failovers.healthy_ticks[usize::from(host)] = 0;
+    }
+
+    /// Proposes the write of a v2 client, which may leave before the answer.
+    pub(crate) fn propose_for_client(&mut self, host: HostId, token: ClientToken, command: Command<'_>) {
+        let next_seq = |sim: &Self| sim.node(host).map(|node| node.proposals_settled().1);
+        let seq = next_seq(self).expect("the process is running");
+        self.give_input(host, Input::Propose { token, command });
+
+        if token.seq.is_multiple_of(IMPATIENT_EVERY) && next_seq(self) > Some(seq) {
+            let client = token.slot as u16;
+            self.failovers.impatient.insert((client, token.seq), (host, token, seq));
+            self.queue.plan(self.now + SHORT_PATIENCE, SimEvent::RequestTimeout(client, token.seq));
+        }
+    }
+
+    /// Lets a host notice that an impatient client has left.
+    pub(crate) fn abandon_write(&mut self, client: u16, request: u32) {
+        let Some((host, token, seq)) = self.failovers.impatient.remove(&(client, request)) else { return };
+        if !self.is_running(host, token.generation) || self.is_paused(host) {
+            return;
+        }
+
+        let Some(node) = self.node(host).filter(|node| node.proposals_settled().0 <= seq) else { return };
+        let (member, term) = (node.config().id.get(), node.term().get());
+        self.failovers.proposals.abandons((member, seq), term);
+        self.failovers.abandoned.insert(token);
+        self.give_input(host, Input::Abandon { token });
     }
 
     /// Lets the other hosts see that the streams of this one have ended.
@@ -103,7 +141,7 @@ impl Simulation {
     pub(crate) fn check_failover(&mut self, host: HostId, effects: &Effects) {
         let at = usize::from(host);
         let node = &self.hosts[at].process.as_ref().expect("the process is running").node;
-        let Failovers { proposals, first_seq, healthy_ticks } = &mut self.failovers;
+        let Failovers { proposals, first_seq, healthy_ticks, abandoned, .. } = &mut self.failovers;
 
         let is_numbered = node.format_level() >= FormatLevel::LEVEL_7;
         proposals.proposes((self.hosts[at].id.get(), first_seq[at]), node.proposals_settled().1, is_numbered);
@@ -114,8 +152,9 @@ impl Simulation {
         }
         let verdict = proposals.applies(node.applied().get(), |index| node.term_of(RaftIndex::new(index)).get());
 
-        let has_failed = |ProposalResponse { outcome, .. }: &ProposalResponse| {
+        let has_failed = |ProposalResponse { token, outcome }: &ProposalResponse| {
             matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed))
+                && !abandoned.contains(token)
         };
         // Requests expire at the tick after their timeout.
         let is_healthy = healthy_ticks[at] > node.config().request_timeout_ticks + 1;

@@ -290,7 +290,7 @@ impl Simulation {
                         let text = String::from_utf8_lossy(&value);
                         self.give_input(host, Input::Propose { token, command: Command::Auth(change.write(&text)) });
                     }
-                    _ => self.give_input(host, Input::Propose { token, command: Command::Keys(write) }),
+                    _ => self.propose_for_client(host, token, Command::Keys(write)),
                 }
             }
             Admission::Refused(_) => self.send_v2_response(token, V2Response::NotDone),
@@ -377,6 +377,7 @@ impl Simulation {
     }
 
     pub(crate) fn v2_request_times_out(&mut self, number: u16, seq: u32) {
+        self.abandon_write(number, seq);
         self.v2_response_arrives(number, seq, V2Response::Unknown);
     }
 

@@ -1,4 +1,5 @@
 //! Checks that each proposal is applied at most once, and that the numbered proposals of a process are applied in their order.
+//! After its client has left, a numbered proposal must not move to a later term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,8 @@ pub(crate) struct ProposalChecker {
     sequences: BTreeMap<Id, Sequence>,
     /// The proposals in any member's log by index and term, and whether each is a lease renewal.
     entries: BTreeMap<(u64, u64), (Id, bool)>,
+    /// The term of the proposer when the client left.
+    abandoned: BTreeMap<Id, u64>,
     /// The last entry that any member has applied.
     applied: u64,
 }
@@ -33,6 +36,10 @@ impl ProposalChecker {
         let sequence = self.sequences.entry(first).or_default();
         sequence.end = end;
         sequence.ordered_from = sequence.ordered_from.or(are_next_ordered.then_some(end));
+    }
+
+    pub(crate) fn abandons(&mut self, id: Id, term: u64) {
+        self.abandoned.insert(id, term);
     }
 
     pub(crate) fn appends(&mut self, (index, term): (u64, u64), proposal: Option<(Id, bool)>) {
@@ -58,21 +65,27 @@ impl ProposalChecker {
             if is_ordered && sequence.applied.last() != Some(&seq) {
                 return Err(format!("entry {index} applies proposal {seq} of member {member} after a later one"));
             }
+            if is_ordered && self.abandoned.get(&(member, seq)).is_some_and(|term| *term < term_of(index)) {
+                return Err(format!("entry {index} repeats proposal {seq} of member {member}, whose client had left"));
+            }
         }
         Ok(())
     }
 }
 
 #[test]
-fn repeated_and_overtaken_proposals_are_found() {
+fn repeated_overtaken_and_abandoned_proposals_are_found() {
     let check = |seqs: &[u64]| {
         let mut checker = ProposalChecker::default();
         checker.proposes((1, 10), 12, true);
         checker.proposes((1, 10), 20, true);
+        checker.abandons((1, 14), 2);
+        checker.abandons((1, 15), 1);
         (1..).zip(seqs).for_each(|(index, seq)| checker.appends((index, 2), Some(((1, *seq), false))));
         checker.applies(seqs.len() as u64, |_| 2)
     };
     assert_eq!(check(&[11, 10, 12, 14]), Ok(()));
     assert!(check(&[10, 10]).unwrap_err().ends_with("a second time"));
+    assert!(check(&[15]).unwrap_err().ends_with("had left"));
     assert!(check(&[13, 12]).unwrap_err().ends_with("after a later one"));
 }
