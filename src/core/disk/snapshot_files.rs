@@ -535,6 +535,20 @@ mod tests {
     }
 
     #[test]
+    fn no_values_move_to_a_merged_snapshot_whose_marker_was_lost() {
+        let [base, lost, newest] = [1, 2, 3].map(|index| SnapshotMarker { index: RaftIndex::new(index), ..MARKER });
+        let policy = PlacementPolicy { memory_max: u64::MAX, value_bytes_min: 1 };
+        let mut files = SnapshotFiles::new(MemoryMedium::new(), policy, None);
+        files.written(base, true);
+        files.written(newest, false);
+
+        files.merged(lost);
+        assert!(files.layers.keys().eq(&[base, newest]));
+        files.merged(newest);
+        assert!(files.layers.keys().eq(&[newest]));
+    }
+
+    #[test]
     fn a_snapshot_that_arrives_again_during_its_installation_replaces_the_loaded_file() {
         for arrives_again in [false, true] {
             let policy = PlacementPolicy { memory_max: u64::MAX, value_bytes_min: 1 };

@@ -691,6 +691,25 @@ fn catches_up_from_the_log(puts: u32) -> bool {
 }
 
 #[test]
+fn an_outdated_handshake_causes_no_snapshot() {
+    let mut cluster = TestCluster::with_leader(3);
+    let outdated = cluster.nodes[1].standing(MemberId::new(1));
+    (0..3).for_each(|seq| cluster.put(0, seq, "/k", "old", None));
+    cluster.run();
+
+    // Raft's log still lists these entries, but neither the memory nor a segment has them.
+    let replica = &mut cluster.nodes[0].shared.replica;
+    replica.trim_log(0);
+    replica.set_first_in_wal(RaftIndex::new(replica.last_index().get() + 1));
+    cluster.input(0, Input::PeerStanding { member: MemberId::new(2), standing: outdated });
+    assert!(cluster.nodes[0].shared.replica.needed_entry(false).is_none(), "a failed read would cause a snapshot");
+
+    cluster.put(0, 3, "/k", "new", None);
+    cluster.tick(1);
+    assert_eq!((cluster.value(1, "/k").as_deref(), cluster.snapshots), (Some("new"), 0));
+}
+
+#[test]
 fn entries_that_active_followers_lack_are_kept_within_a_limit() {
     assert!(config(1).snapshots.catch_up_entries < 30);
     assert!(catches_up_from_the_log(30), "the log has the entries");

@@ -66,16 +66,6 @@ fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
 }
 
 #[test]
-fn an_outdated_handshake_causes_no_snapshot() {
-    assert_eq!(run(99_012_163, 0, false).failure, None);
-}
-
-#[test]
-fn no_values_move_to_a_snapshot_whose_marker_was_lost() {
-    assert_eq!(run(99_010_924, 0, false).failure, None);
-}
-
-#[test]
 fn same_seed_gives_the_same_run() {
     let hashes = [1, 8, FIRST_TAKEOVER_SEED + 1].map(|seed| {
         // Tracing changes `trace_hash`, but must change nothing else.
