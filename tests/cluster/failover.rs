@@ -59,6 +59,18 @@ fn requests_that_were_lost_with_the_leader_succeed_once_and_in_order() {
 }
 
 #[test]
+fn a_write_without_a_quorum_times_out_with_the_error_of_etcd() {
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
+    cluster.kill(1);
+    cluster.kill(2);
+
+    let response = cluster.request(0, "PUT", "/v2/keys/key", "value=late");
+    let error = response.json();
+    assert_eq!((response.status, error["errorCode"].as_u64(), error["index"].as_u64()), (500, Some(300), Some(0)));
+    assert!(error["cause"].as_str().expect("a cause").starts_with("etcdserver: request timed out"), "{error}");
+}
+
+#[test]
 fn the_writes_of_clients_that_have_left_are_not_repeated() {
     let mut cluster = Cluster::new(3, &[]).started();
     let leader = cluster.leader();
