@@ -125,17 +125,18 @@ impl Node {
         self.shared.machine.auth_bytes()
     }
 
-    /// Whether the transfer for this `MsgSnapshot` still counts. Otherwise the receiver would ignore the snapshot, and the end of the
-    /// transfer must not be reported: if this node leads again, it would take that for the end of its next transfer.
+    /// Whether the transfer for this `MsgSnapshot` still counts. Otherwise its end must not be reported, because this node would take
+    /// that for the end of its next transfer. The next one may follow an election, or an acknowledgement that overtakes the report.
     #[doc(hidden)]
     pub fn awaits_transfer(&self, offer: &PeerMessage) -> bool {
-        self.term().get() == offer.term
+        let index = offer.get_snapshot().get_metadata().index;
+        self.term().get() == offer.term && self.shared.replica.pending_snapshot(offer.to) <= index
     }
 
     /// The reason why the rest of this transfer would be useless. It would also keep the snapshot's files, and delay the next one.
     #[doc(hidden)]
     pub fn transfer_obstacle(&self, offer: &PeerMessage) -> Option<&'static str> {
-        if !self.awaits_transfer(offer) {
+        if self.term().get() != offer.term {
             Some("there was an election, and the new leader sends its own")
         } else {
             self.shared.replica.has_dropped(offer.to).then_some("the log no longer has the entries after it")

@@ -163,6 +163,8 @@ pub struct MemberProcess {
     pub merge_planned: bool,
     installation: Option<SnapshotInstall>,
     pub(crate) transfers: Vec<OutgoingSnapshot>,
+    /// The offers of the transfers that wait for their results, by the time of arrival.
+    pub(crate) unreported_offers: Vec<(Nanos, PeerMessage)>,
     pub files: SnapshotFiles<MemoryMedium>,
     /// The result of a read for `files`, until the next step.
     placement_read: Option<ReadResult<MemoryFile>>,
@@ -322,6 +324,7 @@ impl Host {
             merge_planned: false,
             installation: None,
             transfers: Vec::new(),
+            unreported_offers: Vec::new(),
             placement_read: None,
             placement_planned: false,
             log_read: None,

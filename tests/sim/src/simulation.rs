@@ -353,7 +353,7 @@ impl Simulation {
             SimEvent::DeliverSnapshot(to, transfer) => self.deliver_snapshot(to, *transfer),
             SimEvent::SnapshotSent(host, incarnation, to, ok) => {
                 if self.is_running(host, incarnation) {
-                    self.give_input(host, Input::SnapshotSent { to, ok });
+                    self.end_transfer(host, to, ok);
                 }
             }
             SimEvent::Unreachable(host, incarnation, member) => {

@@ -117,12 +117,22 @@ impl Simulation {
         self.report_transfer(from, message, delay, false);
     }
 
-    /// Tells the sender the result after `delay`, if the transfer still counts.
-    fn report_transfer(&mut self, from: HostId, message: &PeerMessage, delay: Nanos, ok: bool) {
-        let host = &self.hosts[usize::from(from)];
-        if host.process.as_ref().is_some_and(|process| process.node.awaits_transfer(message)) {
-            let event = SimEvent::SnapshotSent(from, host.incarnation, MemberId::new(message.to), ok);
-            self.queue.plan(self.now + delay, event);
+    /// Lets the result reach the sender after `delay`.
+    pub(crate) fn report_transfer(&mut self, from: HostId, message: &PeerMessage, delay: Nanos, ok: bool) {
+        let (host, at) = (&mut self.hosts[usize::from(from)], self.now + delay);
+        let Some(process) = &mut host.process else { return };
+        process.unreported_offers.push((at, message.clone()));
+        process.unreported_offers.sort_by_key(|(at, _)| *at);
+        self.queue.plan(at, SimEvent::SnapshotSent(from, host.incarnation, MemberId::new(message.to), ok));
+    }
+
+    /// Tells the node the result, if the transfer still counts.
+    pub(crate) fn end_transfer(&mut self, from: HostId, to: MemberId, ok: bool) {
+        let process = self.hosts[usize::from(from)].process.as_mut().expect("the process is running");
+        let position = process.unreported_offers.iter().position(|(_, offer)| offer.to == to.get());
+        let offer = position.map(|position| process.unreported_offers.remove(position).1);
+        if offer.is_none_or(|offer| process.node.awaits_transfer(&offer)) {
+            self.give_input(from, Input::SnapshotSent { to, ok });
         }
     }
 
@@ -132,7 +142,7 @@ impl Simulation {
         let wall = self.hosts[at].clock(self.now);
         let is_present = self.hosts[at].id.get() == message.to && self.hosts[at].process.is_some();
         let sender = self.hosts[usize::from(from)].process.as_ref();
-        if sender.is_some_and(|sender| sender.node.is_leader() && !sender.node.awaits_transfer(&message)) {
+        if sender.is_some_and(|sender| sender.node.is_leader() && sender.node.term().get() != message.term) {
             self.mark(Mark::OutdatedTransfer);
         }
 

@@ -272,6 +272,16 @@ pub(super) fn with_transfer() -> (TestCluster, SnapshotSummary) {
 }
 
 #[test]
+fn the_end_of_an_earlier_transfer_does_not_count_for_the_current_one() {
+    let (cluster, done) = with_transfer();
+    let mut offer = PeerMessage { to: 3, term: cluster.nodes[0].term().get(), ..PeerMessage::default() };
+    for (index, counts) in [(done.index.get() - 1, false), (done.index.get(), true)] {
+        offer.mut_snapshot().mut_metadata().index = index;
+        assert_eq!(cluster.nodes[0].awaits_transfer(&offer), counts);
+    }
+}
+
+#[test]
 fn the_pause_after_a_failed_transfer_grows_until_one_succeeds() {
     let (mut cluster, _) = with_transfer();
     let mut ticks_until_next = |ok| {

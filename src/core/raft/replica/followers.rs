@@ -73,6 +73,11 @@ impl Replica {
         self.active_followers().any(|follower| follower.receives_snapshot && self.can_send(follower.next))
     }
 
+    /// The last entry of the snapshot that raft is sending to a member, or 0.
+    pub(crate) fn pending_snapshot(&self, member: u64) -> u64 {
+        self.raw.raft.prs().get(member).map_or(0, |progress| progress.pending_snapshot)
+    }
+
     /// Whether the member receives a snapshot, but the log no longer has the entries after it.
     pub(crate) fn has_dropped(&self, member: u64) -> bool {
         let progress = self.raw.raft.prs().get(member).filter(|progress| progress.state == ProgressState::Snapshot);

@@ -8,7 +8,6 @@ use ringd_core::etcd::wrap::{check, unwrap, wrap};
 use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::etcd::snap::EtcdSnapshot;
-use ringd_storage::ids::MemberId;
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::snapshot::snapshot_name;
 
@@ -108,14 +107,12 @@ impl Simulation {
 
     /// Sends a new checkpoint in place of the snapshot that raft offers. It travels like a snapshot of etcd.
     fn send_checkpoint(&mut self, from: HostId, to: HostId, mut message: PeerMessage) {
-        let host = &mut self.hosts[usize::from(from)];
-        let (node, incarnation) = (&mut host.process.as_mut().expect("ringd sends the message").node, host.incarnation);
+        let node = &mut self.hosts[usize::from(from)].process.as_mut().expect("ringd sends the message").node;
         let snapshot = node.begin_checkpoint().map(|checkpoint| checkpoint.end(node.store_mut()));
 
-        let member = MemberId::new(message.to);
         let snapshot = snapshot.filter(|_| !self.network.is_cut(from, to) && self.program(to) != Program::Unknown);
         let arrives = self.arrival(from, to) + self.replacement().rng.range(MILLI, 300 * MILLI);
-        self.queue.plan(arrives + 20 * MILLI, SimEvent::SnapshotSent(from, incarnation, member, snapshot.is_some()));
+        self.report_transfer(from, &message, arrives + 20 * MILLI - self.now, snapshot.is_some());
         let Some(EtcdSnapshot { marker, voters, learners, .. }) = snapshot else { return };
 
         self.note(from, format_args!("sends checkpoint {} to host {to}", marker.index));
