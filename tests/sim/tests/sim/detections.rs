@@ -90,7 +90,7 @@ impl Detection {
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
             Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 79, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED, "although etcd answers"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 2, "although etcd answers"),
         }
     }
 

@@ -51,13 +51,13 @@ fn the_memory_is_full_under_faults() {
 fn members_rejoin_under_faults() {
     assert_reached(Mark::TwoLostDisks, &[62]);
     assert_reached(Mark::OldDirectory, &[47]);
-    assert_reached(Mark::RejectedCopy, &[6]);
+    assert_reached(Mark::RejectedCopy, &[22]);
 }
 
 #[test]
 fn etcd_is_replaced_under_faults() {
     assert_reached(Mark::Takeover, &[1, 6].map(|offset| FIRST_TAKEOVER_SEED + offset));
-    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED + 2]);
+    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED]);
 }
 
 #[test]
