@@ -132,6 +132,7 @@ impl Simulation {
             && self.now > ended_at
             && has_its_data
             && !is_stalled
+            && self.symptom_of(host).is_none()
             && !is_removed
             && !self.held_reads.contains(&host)
             && !self.lacks_space_or_log(host)

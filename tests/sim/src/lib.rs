@@ -23,6 +23,8 @@ mod rejoin;
 pub mod rng;
 pub mod run;
 pub mod scenario;
+#[doc(hidden)]
+pub mod sickness;
 mod side_files;
 pub mod simulation;
 mod transfers;

@@ -205,6 +205,11 @@ impl Simulation {
             let at = self.arrival(from, to) + self.network.rng.below(5 * MILLI);
             self.queue.plan(at, SimEvent::Deliver(from, Box::new(message.clone())));
         }
+
+        let earliest = self.now + self.message_delay(from, to, room_for(&message));
+        let link = self.network.link(from, to);
+        link.last = link.last.max(earliest);
+
         let at = self.arrival(from, to);
         self.queue.plan(at, SimEvent::Deliver(from, Box::new(message)));
     }

@@ -16,6 +16,8 @@ use crate::simulation::{HOSTS_MAX, Simulation, member};
 
 /// The `slot` in the tokens of the operator's requests.
 pub(crate) const OPERATOR_SLOT: u32 = u32::MAX;
+/// The token of the requests whose responses the operator doesn't read.
+pub(crate) const IGNORED: ClientToken = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 };
 
 /// How many of the operator's checks in a million request a full snapshot, in runs with such requests.
 const DEFRAGMENT_PPM: u32 = 50_000;

@@ -14,6 +14,7 @@ use crate::check::digest;
 use crate::config::{DisabledFaults, FAULT_KINDS, FaultKind, RunConfig};
 use crate::events::{HostId, MILLI, Nanos, SECOND};
 use crate::marks::Mark;
+use crate::sickness::Case;
 use crate::simulation::{FailureClass, RunFailure, Simulation};
 
 /// How long recovery may take in virtual time. An election takes 1 to 2 s, the timeout of a write 7 s, and the timeout
@@ -62,7 +63,18 @@ pub fn catch_panics() {
 
 /// Runs one seed without the given kinds of faults.
 pub fn run(seed: u64, disabled: DisabledFaults, traced: bool) -> RunOutcome {
-    run_to_end(&mut Simulation::new(seed, RunConfig::draw(seed, disabled), traced), disabled)
+    match Case::draw(seed) {
+        Some(case) => run_with_sickness(seed, case, traced),
+        None => run_to_end(&mut Simulation::new(seed, RunConfig::draw(seed, disabled), traced), disabled),
+    }
+}
+
+/// Runs one seed with slow members instead of random faults.
+#[doc(hidden)]
+pub fn run_with_sickness(seed: u64, case: Case, traced: bool) -> RunOutcome {
+    let mut sim = Simulation::new(seed, case.config(seed), traced);
+    sim.sickness.case = Some(case);
+    run_to_end(&mut sim, 0)
 }
 
 /// Runs one seed with all its faults. Also returns the states that the run has reached.
@@ -94,7 +106,10 @@ fn run_to_end(sim: &mut Simulation, disabled: DisabledFaults) -> RunOutcome {
 }
 
 fn run_phases(sim: &mut Simulation) {
-    sim.run_until(sim.config.fault_period);
+    match sim.sickness.case {
+        Some(case) => sim.run_case(case),
+        None => sim.run_until(sim.config.fault_period),
+    }
     sim.heal();
     let healed_at = sim.now;
     sim.run_until(healed_at + LOAD_AFTER_FAULTS);
@@ -264,7 +279,7 @@ pub fn shrink(seed: u64, class: FailureClass, disabled: DisabledFaults) -> RunOu
     let mut best = disabled;
     for kind in FAULT_KINDS {
         let tried = best | 1 << kind.index();
-        if tried == best {
+        if tried == best || Case::draw(seed).is_some() {
             continue;
         }
         let outcome = run(seed, tried, false);

@@ -39,6 +39,7 @@ use crate::progress::Progress;
 use crate::rejoin::{Rejoins, StartStep};
 use crate::rng::Rng;
 use crate::scenario::ScenarioInbox;
+use crate::sickness::Sickness;
 use crate::side_files::SideFiles;
 use crate::v2_client::{V2Client, V2Watcher};
 use crate::v3_client::{V3Client, V3ClientEvent};
@@ -108,6 +109,7 @@ pub struct Simulation {
     pub(crate) side_files: SideFiles,
     pub(crate) progress: Progress,
     pub(crate) failovers: Failovers,
+    pub(crate) sickness: Sickness,
     pub(crate) scenario_inbox: ScenarioInbox,
     pub checkers: Checkers,
     /// How often each kind of fault has happened.
@@ -183,6 +185,7 @@ impl Simulation {
             side_files: SideFiles::draw(seed, &config),
             progress: Progress::default(),
             failovers: Failovers::default(),
+            sickness: Sickness::default(),
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
             counts: [0; FAULT_KINDS.len()],

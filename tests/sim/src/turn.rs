@@ -30,6 +30,7 @@ use crate::host::{MemberProcess, SyncProgress};
 use crate::log_replay::VisibleState;
 use crate::marks::Mark;
 use crate::operator::OPERATOR_SLOT;
+use crate::sickness::Symptom;
 use crate::simulation::{FailureClass, Simulation, TICK};
 use crate::v2_client::V2Response;
 use crate::v3_client::{V3Response, is_v3_client};
@@ -118,6 +119,7 @@ impl Simulation {
         }
         self.check_trial_turn(host);
         self.check_failover(host, effects);
+        self.take_load_responses(effects);
         for message in effects.messages.drain(..) {
             self.send(host, message);
             if self.crash_if_due(host) {
@@ -323,6 +325,9 @@ impl Simulation {
         if host_faults.slow_until > self.now {
             takes *= host_faults.slow_by;
         }
+        if let Some(Symptom::Syncs(delay)) = self.symptom_of(host) {
+            takes += delay;
+        }
         let end = (self.now + takes).max(host_faults.stuck_until);
         self.queue.plan(end, SimEvent::SyncStep(host, incarnation));
     }
@@ -369,7 +374,10 @@ impl Simulation {
         let Some(process) = &mut self.hosts[at].process else { return };
         if process.has_file_work() {
             process.file_work_running = true;
-            let takes = self.rng.range(MILLI, 30 * MILLI);
+            let mut takes = self.rng.range(MILLI, 30 * MILLI);
+            if let Some(Symptom::FileJobs(delay)) = self.symptom_of(host) {
+                takes += delay;
+            }
             self.queue.plan(self.now + takes, SimEvent::FileWork(host, incarnation));
         } else if !process.disk_check_planned {
             process.disk_check_planned = true;

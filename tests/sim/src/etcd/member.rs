@@ -153,6 +153,11 @@ impl Simulation {
         }
     }
 
+    pub(crate) fn move_etcd_leader_to(&mut self, host: HostId, to: HostId) {
+        let to = self.hosts[usize::from(to)].id.get();
+        self.etcd_turn(host, |etcd| etcd.raw.transfer_leader(to));
+    }
+
     /// Stops etcd with a signal, after which a leader hands over.
     pub(super) fn stop_etcd(&mut self, host: HostId) {
         let (now, has_others) = (self.now, self.hosts.len() > 1);

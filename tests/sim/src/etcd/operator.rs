@@ -6,7 +6,6 @@
 use ringd_core::cluster::membership::{Member, MemberChange};
 use ringd_core::etcd::checks::Check;
 use ringd_core::etcd::trial::{Program, Stage};
-use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::node::Node;
 use ringd_storage::ids::{AuthRevision, MemberId};
@@ -15,11 +14,12 @@ use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 
 use super::TrialHost;
+use super::member::EtcdProcess;
 use super::requests::{self, ChangeType};
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::marks::Mark;
-use crate::operator::OPERATOR_SLOT;
+use crate::operator::IGNORED;
 use crate::rng::Rng;
 use crate::simulation::{Simulation, member};
 
@@ -32,8 +32,6 @@ const REMOVED_MEMBER: u64 = 5;
 const ADDED_MEMBER: u64 = 50;
 /// A change of the members takes effect within this time, or never.
 const CHANGE_MAX: Nanos = 10 * SECOND;
-/// The operator doesn't read the responses to its requests.
-const IGNORED: ClientToken = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 };
 
 impl Simulation {
     pub(crate) fn replacement_step(&mut self) {
@@ -61,6 +59,21 @@ impl Simulation {
             replacement.next_action_at = now + replacement.rng.wait(replacement.pace);
             self.act_at_random(&members);
         }
+    }
+
+    /// Replaces this many followers by ringd, with a pause before and after each. Nothing else is replaced until the faults end.
+    /// Returns the etcd that leads.
+    pub(crate) fn prepare_trial(&mut self, count: u8, pause: Nanos) -> Option<HostId> {
+        self.replacement().next_action_at = Nanos::MAX;
+        self.run_until(2 * pause);
+
+        let members = self.config.members;
+        let leader = (0..members).find(|host| self.etcd_process(*host).is_some_and(EtcdProcess::leads))?;
+        for distance in 1..=count {
+            self.switch_program((leader + distance) % members, Program::Ringd);
+            self.run_until(self.now + pause);
+        }
+        Some(leader)
     }
 
     pub(super) fn stage_of(&self, host: HostId) -> Option<Stage> {
