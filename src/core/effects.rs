@@ -1,5 +1,7 @@
 //! What a node asks the shell to do.
 
+use std::time::Duration;
+
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::FormatLevel;
@@ -12,6 +14,7 @@ use crate::event::{
 #[cfg(doc)]
 use crate::input::Input;
 use crate::outcome::ProposalResponse;
+use crate::raft::delays::MemberDelay;
 use crate::raft::entries::Append;
 use crate::raft::message::{MessageRejection, PeerMessage};
 use crate::v3;
@@ -103,8 +106,16 @@ pub enum Notice {
     /// The process can stop after [`Input::TransferLeadership`]: this node didn't lead or knows its successor, there is no other
     /// voter, or the transfer has taken longer than an election timeout.
     NotLeading,
-    /// This leader transfers its leadership because a sync has lasted for `stalled_ms`.
+    /// This leader transfers its leadership because its writes take `stalled_ms`.
     TransferringLeadership { to: MemberId, stalled_ms: u64 },
+    /// A member, which may be this one, has been slow for a while.
+    MemberSlow(MemberDelay),
+    /// The same for a follower that reports no cause.
+    AcknowledgesLate { member: MemberId, after: Duration },
+    /// Follows one of these two notices.
+    MemberRecovered { member: MemberId },
+    /// The result of [`crate::node::Node::is_unavailable`] has changed.
+    AvailabilityChanged { is_unavailable: bool },
     /// This member can't harm the cluster with its vote anymore. The shell removes the file `tail-cut` durably and reports
     /// [`Input::TailCutFileRemoved`].
     TailCutFileObsolete,

@@ -14,6 +14,7 @@ use crate::disk::repair::ValueMessage;
 use crate::etcd::checks::Checks;
 use crate::etcd::trial::Program;
 use crate::event::{ClientToken, SnapshotLimit, Standing};
+use crate::raft::delays::report::Report;
 use crate::raft::entries::ReadyNumber;
 use crate::raft::message::PeerMessage;
 use crate::v3;
@@ -66,9 +67,14 @@ pub enum Input<'a> {
     /// A client requests that another voter becomes the leader. The request fails if that voter isn't the leader within
     /// an election timeout.
     MoveLeader { token: ClientToken, to: MemberId },
-    /// A sync of the log has not completed for this time. Reported about once per heartbeat interval. A leader with a slow disk
-    /// transfers its leadership if a follower has a faster one.
+    /// A sync of the log has not completed for this time. Reported about once per heartbeat interval.
     DiskStalled { for_ms: u64 },
+    /// The event loop has sent the probes this much later than planned.
+    ProbesSent { late: Duration },
+    /// This member has answered a probe, which has waited behind this node's earlier messages.
+    ProbeAnswered { member: MemberId, round_trip: Duration },
+    /// This member has sent the result of [`crate::node::Node::report_for`].
+    PeerReport { member: MemberId, report: Box<Report> },
     /// The file `tail-cut` was removed durably, as requested by [`Notice::TailCutFileObsolete`]. The file marks a member that
     /// may have lost acknowledged entries. Without the file, the votes of this member aren't restricted.
     TailCutFileRemoved,

@@ -10,10 +10,12 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use protobuf::Message as _;
 use ringd_storage::ids::{Generation, MemberId, RaftIndex, Revision, Term, UnixNanos};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::protobuf::{self as proto, Malformed};
 
 use super::peer_proof::PROOF_BYTES;
 use crate::core::disk::repair::ValueMessage;
+use crate::core::raft::delays::report::Report;
 use crate::core::raft::entries::EntryType;
 use crate::core::raft::message::{MessageType, PeerMessage};
 
@@ -47,6 +49,7 @@ const KIND_VALUE: u8 = 7;
 const KIND_MEMORY: u8 = 8;
 const KIND_CAPACITY: u8 = 9;
 const KIND_GENERATION: u8 = 10;
+const KIND_REPORT: u8 = 11;
 
 /// Invalid data from another member. The connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +81,8 @@ pub enum Frame {
     /// The receiver answers with a pong that has the same number.
     Ping(u64),
     Pong(u64),
+    /// Follows the answers to pings, in bincode. Members below format level 7 don't know this frame.
+    Report(Box<Report>),
     /// A part of a snapshot file.
     Chunk(Bytes),
     /// Whether the receiver of a snapshot has verified and synced the file.
@@ -255,6 +260,13 @@ pub(crate) fn append_progress(out: &mut Vec<u8>) {
     append_number(out, KIND_PING, 0);
 }
 
+pub(crate) fn append_report(out: &mut Vec<u8>, report: &Report) {
+    let start = out.len();
+    begin_frame(out, KIND_REPORT);
+    codec::encode_into(report, out);
+    end_frame(out, start);
+}
+
 /// Appends the result of a snapshot transfer. See [`Frame::Stored`].
 pub fn append_stored(out: &mut Vec<u8>, ok: bool) {
     append_flag(out, KIND_STORED, ok);
@@ -353,6 +365,7 @@ pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         KIND_MESSAGES => Frame::Messages(messages(payload)?),
         KIND_PING => Frame::Ping(number(&payload)?),
         KIND_PONG => Frame::Pong(number(&payload)?),
+        KIND_REPORT => Frame::Report(codec::decode(&payload).map_err(|_| FrameError::Layout("report"))?),
         KIND_CHUNK => Frame::Chunk(payload),
         KIND_STORED => Frame::Stored(flag("result of a snapshot transfer")?),
         KIND_MEMORY => Frame::MemoryIsFull(flag("report about memory")?),
@@ -561,7 +574,8 @@ mod tests {
         for end in [&[0; 4][..], &[2, 0, 0, 0, 1, b'k'], &[1, 0, 0, 0, 4, b'k'], &[1, 0, 0, 0, 0, b'k', b'v']] {
             assert_eq!(value_frame(end), Err(FrameError::Layout("message about a value")), "{end:?}");
         }
-        assert_eq!(read_all(&frame(11, &[])), Err(FrameError::Layout("unknown kind")));
+        assert_eq!(read_all(&frame(KIND_REPORT, &[1])), Err(FrameError::Layout("report")));
+        assert_eq!(read_all(&frame(12, &[])), Err(FrameError::Layout("unknown kind")));
         assert_eq!(read_all(&frame(KIND_GENERATION, &[0; 25])), Err(FrameError::Layout("generation")));
         assert_eq!(read_all(&frame(KIND_PROOF, &[0; 31])), Err(FrameError::Layout("proof")));
         assert_eq!(read_all(&frame(KIND_MESSAGES, &[1, 0, 0])), Err(FrameError::Layout("message length")));

@@ -20,6 +20,12 @@ pub fn probe_period(election_timeout: Duration) -> Duration {
     (election_timeout / PROBES_PER_ELECTION_TIMEOUT).clamp(PROBE_PERIOD_MIN, PROBE_PERIOD_MAX)
 }
 
+/// The time until the next probe, which is `period` on average. A processor limit has a period, too, and regular probes could always
+/// miss its pauses.
+pub fn probe_pause(period: Duration, random: u64) -> Duration {
+    period / 2 + period * u32::from(random as u8) / 256
+}
+
 /// What has happened since a stream's last data. Probes measure the time, because this process may have been paused.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Silence {

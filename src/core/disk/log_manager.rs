@@ -888,6 +888,16 @@ impl<M: Medium> LogManager<M> {
         self.syncs.sync_took(time);
     }
 
+    /// The duration of the last sync, if it has ended since the last call.
+    pub(crate) const fn take_sync_time(&mut self) -> Option<Duration> {
+        self.syncs.last_time.take()
+    }
+
+    /// Whether entries wait for a segment that the disk has space for.
+    pub(crate) fn awaits_segment(&self) -> bool {
+        self.requests.is_spare_urgent && self.wal.spares_ready() == 0 && !self.is_full()
+    }
+
     /// Reports that a write or a sync has failed. Nothing is appended or synced afterwards.
     pub fn poison(&mut self, reason: &str) -> AppendError {
         self.wal.poison(reason)

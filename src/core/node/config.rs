@@ -11,9 +11,10 @@ use ringd_storage::payload::command::{Command, Proposal};
 
 use super::snapshots::SnapshotPolicy;
 use crate::cluster::logged_members::affects_members;
+use crate::cluster::silence::probe_period;
+use crate::raft::delays::meter::Timing;
 use crate::raft::entries::entry_from_record;
 use crate::raft::raft_log::RaftLog;
-use crate::raft::replica::handover::StallLimits;
 use crate::state::install::State;
 use crate::v2::StoreOptions;
 
@@ -110,13 +111,18 @@ impl NodeStart {
 }
 
 impl NodeConfig {
-    /// Half of the election timeout, and during a catch-up half of the time after which requests fail.
-    pub(super) fn stall_limits(&self) -> StallLimits {
-        let half_ms = |ticks: u64| (self.heartbeat.as_millis() as u64).saturating_mul(ticks) / 2;
-        StallLimits {
-            usual_ms: half_ms(self.election_ticks as u64),
-            catch_up_ms: half_ms(self.request_timeout_ticks),
-            catch_up_entries: self.snapshots.catch_up_entries,
+    /// The length of this many ticks.
+    pub(super) fn duration(&self, ticks: u64) -> Duration {
+        self.heartbeat.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        let election_timeout = self.duration(self.election_ticks as u64);
+        Timing {
+            heartbeat: self.heartbeat,
+            probe_period: probe_period(election_timeout),
+            election_timeout,
+            request_timeout: self.duration(self.request_timeout_ticks),
         }
     }
 }

@@ -38,14 +38,15 @@ impl Expiry {
         }
     }
 
-    /// Advances the clocks that measure leases and TTLs.
-    pub(super) fn tick(&mut self, shared: &mut Shared) {
+    /// Advances the clocks that measure leases and TTLs. Returns the part of the tick's delay that counts.
+    pub(super) fn tick(&mut self, shared: &mut Shared) -> Duration {
         let interval = shared.config.heartbeat;
         let passed = interval + std::mem::take(&mut self.tick_delay);
         let tick_max = interval * INTERVALS_PER_TICK_MAX;
         shared.machine.mvcc.tick_leases(passed, tick_max);
         shared.machine.store.tick(passed, tick_max);
         self.has_ticked = true;
+        passed.min(tick_max) - interval
     }
 
     /// Whether a tick has passed since the last call.

@@ -36,6 +36,7 @@ use crate::state::machine::{Applied, Machine};
 
 mod access;
 mod announcements;
+mod availability;
 mod comparison;
 pub(crate) mod compat;
 mod config;
@@ -46,6 +47,7 @@ pub mod etcd_check;
 mod expiry;
 #[doc(hidden)]
 pub mod handshakes;
+mod health;
 mod leases;
 #[doc(hidden)]
 pub mod log_reads;
@@ -65,6 +67,7 @@ pub mod turn;
 mod values;
 
 use announcements::Announcements;
+use availability::Availability;
 pub use comparison::ComparisonPolicy;
 use comparison::{Comparison, RoundContext};
 pub use config::{NodeConfig, NodeStart};
@@ -130,6 +133,7 @@ pub struct Node {
     reconfig: Reconfig,
     removal: OwnRemoval,
     handover: Handover,
+    availability: Availability,
     expiry: Expiry,
     leases: Leases,
     snapshots: Snapshots,
@@ -168,7 +172,7 @@ impl Node {
         let snapshots =
             Snapshots::new(config.snapshots.clone(), config.request_timeout_ticks, base, replica.last_index());
         let format_levels = FormatLevels::new(id, config.format_level);
-        let handover = Handover::new(config.stall_limits());
+        let handover = Handover::new(config.timing(), config.snapshots.catch_up_entries);
         Ok(Self {
             shared: Shared { config, replica, machine, format_levels, tick: 0, led_at: None, now },
             early_effects: Effects::default(),
@@ -183,6 +187,7 @@ impl Node {
             reconfig: Reconfig::default(),
             removal: OwnRemoval::default(),
             handover,
+            availability: Availability::default(),
             expiry: Expiry::new(),
             leases: Leases::new(id, now),
             snapshots,
@@ -232,7 +237,13 @@ impl Node {
                 }
             }
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
-            Input::PeerGone { member } => shared.replica.member_gone(member),
+            Input::PeerGone { member } => {
+                self.handover.meter.forget(member);
+                shared.replica.member_gone(member);
+            }
+            Input::ProbesSent { late } => self.handover.meter.observed.loop_delay = late,
+            Input::ProbeAnswered { member, round_trip } => self.handover.meter.probe_answered(member, round_trip),
+            Input::PeerReport { member, report } => self.receive_report(member, *report),
             Input::PeerStanding { member, standing } => {
                 self.connected(member, &standing);
                 self.start.record_report(member, standing);
@@ -247,6 +258,7 @@ impl Node {
             }
             Input::PeerProgram { member, program } => {
                 if program == Program::Etcd {
+                    self.handover.meter.forget(member);
                     self.memory.quota.announce(member, None);
                 }
                 self.trial.set_program(&mut shared.replica, member, program);
@@ -286,7 +298,8 @@ impl Node {
         self.shared.tick += 1;
         self.shared.replica.tick();
         self.expire_writes();
-        self.expiry.tick(&mut self.shared);
+        self.tick_health();
+        self.handover.tick_delay = self.expiry.tick(&mut self.shared);
         if !self.is_in_trial() {
             self.propose_lease_changes();
             self.reconfig.promote(&mut self.shared.replica, &self.shared.machine.members);
@@ -414,7 +427,7 @@ impl Node {
     fn advance_trial(&mut self) -> bool {
         self.is_in_trial() && {
             let (memory, is_blocked) = (self.memory_need(), self.is_blocked());
-            self.trial.lead(&mut self.shared, &mut self.takeover, memory, is_blocked)
+            self.trial.lead(&mut self.shared, &mut self.takeover, &self.handover, memory, is_blocked)
         }
     }
 
@@ -505,6 +518,7 @@ impl Node {
 
     fn advance_handover(&mut self, effects: &mut Effects) {
         let election_ticks = self.shared.election_ticks();
+        self.handover.meter.observed.now = self.shared.now;
         self.handover.poll(&mut self.shared.replica, self.shared.tick, election_ticks, effects);
     }
 

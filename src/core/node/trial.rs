@@ -30,6 +30,7 @@ use crate::outcome::ProposalFailure;
 use crate::raft::entries::position_of;
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::raft_log::RaftLog;
+use crate::raft::replica::handover::Handover;
 use crate::raft::replica::{LogPosition, Replica};
 use crate::state::machine::Machine;
 use crate::v3::Rejection;
@@ -331,6 +332,7 @@ impl Trial {
         &mut self,
         shared: &mut Shared,
         takeover: &mut Takeover,
+        handover: &Handover,
         memory: Need,
         is_blocked: bool,
     ) -> bool {
@@ -365,7 +367,8 @@ impl Trial {
         }
 
         let others = replica.voters().filter(|id| *id != shared.config.id && replica.has_caught_up(*id));
-        if let Some(to) = self.take_successor(others, tick) {
+        let must_leave = self.stage == Stage::Differs;
+        if let Some(to) = self.take_successor(others.filter(|id| must_leave || handover.may_prefer(*id)), tick) {
             shared.replica.transfer_leadership_to(to);
         }
         false

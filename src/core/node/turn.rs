@@ -67,6 +67,10 @@ impl<M: Medium> MemberCore<'_, M> {
         node.snapshots.resources.is_deferred = log.defers_snapshot();
         node.takeover.is_disk_full = log.is_full();
         node.shared.replica.set_log_room(log.room_for_proposals());
+        node.handover.meter.set_awaits_room(log.awaits_segment());
+        if let Some(time) = log.take_sync_time() {
+            node.handover.meter.observed.last_sync = time;
+        }
         node.poll_effects(*now, effects);
 
         // The only voter keeps running, because its memory has the only complete copy of the data.

@@ -157,6 +157,10 @@ pub struct Replica {
     vote_sync_ticks: usize,
     /// The term in which this member has left an election to a rival, until there is a leader.
     gave_way_in: Option<u64>,
+    /// The last term whose leader has resigned.
+    ended_term: Option<Term>,
+    /// If that was this member, the tick from which it may campaign again.
+    abstains_until: u64,
 }
 
 /// The restriction for the votes of a member that may have lost acknowledged entries ([`crate::raft::vote_guard`]).
@@ -229,6 +233,8 @@ impl Replica {
             ticks: 0,
             vote_sync_ticks: 0,
             gave_way_in: None,
+            ended_term: None,
+            abstains_until: 0,
         };
         replica.set_election_timeout();
         Ok(replica)
@@ -269,6 +275,7 @@ impl Replica {
 
     /// Whether this member may start an election. It must not do so
     /// - while it installs a snapshot, or can't apply entries (`replica/blocked.rs`),
+    /// - just after it has resigned,
     /// - if its votes are restricted and its log doesn't reach the required position,
     /// - before raft has applied all compacted entries, because raft reads the entries after the last applied one,
     /// - if raft would overlook a membership change that has arrived in this turn, because its search for such changes ends with
@@ -289,6 +296,7 @@ impl Replica {
         reaches_floor
             && !overlooks_change
             && !self.defers_to_others()
+            && !self.has_just_resigned()
             && self.installing.is_none()
             && raft.snap().is_none()
             && raft.raft_log.applied >= self.raw.store().base_index()
@@ -710,6 +718,10 @@ impl Replica {
             hard_state: Some(hard_state),
             must_sync: false,
         })
+    }
+
+    pub(crate) fn id(&self) -> MemberId {
+        MemberId::new(self.raw.raft.id)
     }
 
     pub fn is_leader(&self) -> bool {

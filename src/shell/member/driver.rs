@@ -20,6 +20,7 @@ use super::index::{self, IndexThread};
 use super::log::Disk;
 use super::outboxes::Peers;
 use super::poison::Poison;
+use super::slowness;
 use super::values::ValueFiles;
 use crate::core::cluster::cluster_version;
 use crate::core::disk::log_manager::{Admission, LogManager, SizeChange};
@@ -405,7 +406,14 @@ impl LocalMember {
             Notice::NotLeading => self.signals.not_leading.notify(),
             Notice::TailCutFileObsolete => self.signals.note_obsolete.notify(),
             Notice::TransferringLeadership { to, stalled_ms } => {
-                tracing::warn!(%to, stalled_ms, "the disk stalls; handing leadership over");
+                slowness::log_handover(&self.node.borrow(), *to, *stalled_ms);
+            }
+            Notice::MemberSlow(delay) => slowness::log_slow(&self.node.borrow(), delay),
+            Notice::AcknowledgesLate { member, after } => slowness::log_late(&self.node.borrow(), *member, *after),
+            Notice::MemberRecovered { member } => slowness::log_recovery(&self.node.borrow(), *member),
+            Notice::AvailabilityChanged { is_unavailable } => {
+                slowness::log_availability(*is_unavailable);
+                self.outbox.wake_all();
             }
             Notice::SnapshotInstalled { index } => {
                 tracing::info!(%index, "installed a snapshot from the leader");

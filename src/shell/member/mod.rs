@@ -21,6 +21,7 @@ pub(crate) mod quorum;
 pub mod release;
 pub mod repair;
 pub mod signature;
+mod slowness;
 pub mod snapshot;
 pub mod sync;
 pub mod values;

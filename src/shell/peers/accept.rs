@@ -32,8 +32,8 @@ use crate::shell::host::notify::Notify;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
-    Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_progress, append_proof, classify,
-    reserve_for_frame, sender, take_frame,
+    Frame, MessageClass, PROTOCOL_VERSION, addressee, append_pong, append_progress, append_proof, append_report,
+    classify, reserve_for_frame, sender, take_frame,
 };
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict_with};
 use crate::wire::peer_proof::{ProofContext, ProofSide};
@@ -281,7 +281,7 @@ async fn receive_messages(
     let (mut since_yield, mut unfinished) = (0, None::<Instant>);
     let mut answered = clock::monotonic();
     loop {
-        let mut ping = None;
+        let mut answer = Vec::new();
         loop {
             let arrived = inbox.len();
             let frame = take_frame(&mut inbox);
@@ -302,7 +302,7 @@ async fn receive_messages(
                     glommio::spawn_local(admission::learn(streams, [(member, generation)].into())).detach();
                 }
                 Ok(Some(Frame::MemoryIsFull(_))) => {}
-                Ok(Some(Frame::Ping(number))) => ping = Some(number),
+                Ok(Some(Frame::Ping(number))) => append_pong(&mut answer, number),
                 Ok(Some(_)) => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected frame")),
                 Err(error) => {
                     tracing::error!("closed the stream from peer {}, which is damaged: {error}", incoming.from);
@@ -314,14 +314,14 @@ async fn receive_messages(
             }
         }
 
-        let mut answer = Vec::new();
-        if let Some(number) = ping {
-            append_pong(&mut answer, number);
-        } else if !inbox.is_empty() && answered.elapsed() > PROBE_PERIOD_MIN {
+        if answer.is_empty() && !inbox.is_empty() && answered.elapsed() > PROBE_PERIOD_MIN {
             // On a slow link, the probes wait behind long frames.
             append_progress(&mut answer);
         }
         if !answer.is_empty() {
+            if let Some(report) = streams.member.node.borrow().report_for(incoming.from) {
+                append_report(&mut answer, &report);
+            }
             answered = clock::monotonic();
             transfer::send(stream, &answer).await?;
         }

@@ -1,21 +1,28 @@
-//! Sends the probes by which the core finds dead streams (`cluster/silence.rs`).
+//! Sends the probes by which the core finds dead streams (`cluster/silence.rs`) and slow members (`raft/delays.rs`).
 
 use std::rc::Rc;
 
 use glommio::timer::Timer;
+use ringd_storage::mix::splitmix;
 
 use super::streams::PeerStreams;
 use crate::config::url::Url;
-use crate::core::cluster::silence::{SILENCE_LIMIT, Silence, probe_period};
+use crate::core::cluster::silence::{SILENCE_LIMIT, Silence, probe_pause, probe_period};
+use crate::core::input::Input;
 use crate::metrics::nanos;
 use crate::shell::boot::identity;
+use crate::shell::host::clock;
 use crate::shell::member::outboxes::Peer;
 
 /// Sends probes on the streams that this member has opened, measures the silence of all streams, and closes silent incoming ones.
 pub async fn run(streams: Rc<PeerStreams>) {
     let period = probe_period(streams.member.leadership.election_timeout);
-    loop {
-        Timer::new(period).await;
+    let seed = streams.member.node.borrow().config().seed;
+    for number in 0.. {
+        let (pause, begun) = (probe_pause(period, splitmix(seed, number)), clock::monotonic());
+        Timer::new(pause).await;
+        let late = begun.elapsed().saturating_sub(pause);
+        streams.member.node.borrow_mut().handle_input(Input::ProbesSent { late }, clock::now());
 
         let now = nanos(streams.member.clock.begun.0.elapsed());
         for peer in streams.member.peers.all().iter().filter(|peer| peer.is_connected() && !peer.runs_etcd()) {

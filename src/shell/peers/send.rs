@@ -329,9 +329,14 @@ fn receive_pongs(streams: &PeerStreams, peer: &Peer, inbox: &mut BytesMut) -> io
     while let Some(frame) = take_frame(inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
         let now = clock::monotonic();
         peer.silence.take();
-        if let Frame::Pong(sent) = frame {
-            let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
-            peer.metrics.record_probe(took);
+        match frame {
+            Frame::Pong(sent) => {
+                let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
+                peer.metrics.record_probe(took);
+                streams.member.input(Input::ProbeAnswered { member: peer.id, round_trip: Duration::from_nanos(took) });
+            }
+            Frame::Report(report) => streams.member.input(Input::PeerReport { member: peer.id, report }),
+            _ => {}
         }
     }
     Ok(())

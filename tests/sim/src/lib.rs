@@ -18,6 +18,7 @@ mod lost_disks;
 pub mod marks;
 pub mod network;
 pub mod operator;
+mod probes;
 mod progress;
 mod rejoin;
 pub mod rng;

@@ -67,6 +67,12 @@ impl Network {
         !self.is_cut(one, other) && !self.is_cut(other, one)
     }
 
+    /// When the last message on a stream arrives. `None` if the stream doesn't work.
+    pub(crate) fn drained_at(&self, from: HostId, to: HostId) -> Option<Nanos> {
+        let link = &self.links[usize::from(from)][usize::from(to)];
+        (self.is_linked(from, to) && link.dead_stream.is_none()).then_some(link.last)
+    }
+
     /// Reports the end of a process, whose successor opens new streams.
     pub(crate) fn close_streams(&mut self, host: HostId) {
         self.links[usize::from(host)].iter_mut().for_each(|link| link.dead_stream = None);

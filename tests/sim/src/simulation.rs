@@ -35,6 +35,7 @@ use crate::lost_disks::LostDisks;
 use crate::marks::Mark;
 use crate::network::Network;
 use crate::operator::Operator;
+use crate::probes::Probes;
 use crate::progress::Progress;
 use crate::rejoin::{Rejoins, StartStep};
 use crate::rng::Rng;
@@ -97,6 +98,7 @@ pub struct Simulation {
     pub hosts: Vec<Host>,
     pub(crate) host_faults: Vec<HostFaults>,
     pub(crate) network: Network,
+    pub(crate) probes: Probes,
     pub(crate) v2_clients: Vec<V2Client>,
     pub(crate) v2_watchers: Vec<V2Watcher>,
     pub(crate) v3_clients: Vec<V3Client>,
@@ -174,6 +176,7 @@ impl Simulation {
             host_faults: Vec::new(),
             short_histories: config.replaces_etcd,
             network: Network::new(seed),
+            probes: Probes::new(seed),
             v2_clients: (0..config.v2_clients).map(|number| V2Client::new(seed, number)).collect(),
             v2_watchers: (0..config.v2_watchers).map(|number| V2Watcher::new(seed, number)).collect(),
             v3_clients: (0..config.v3_clients).map(|number| V3Client::new(seed, number)).collect(),
@@ -283,13 +286,17 @@ impl Simulation {
     /// Runs until the given time, or until the first failure.
     pub fn run_until(&mut self, until: Nanos) {
         while self.failure.is_none() {
-            let Some((at, event)) = self.queue.pop(until) else {
+            let next_probe = self.probes.next_time().filter(|at| *at <= until);
+            if let Some((at, event)) = self.queue.pop(next_probe.unwrap_or(until)) {
+                self.now = at;
+                self.steps += 1;
+                self.handle_event(event);
+            } else if next_probe.is_some() {
+                self.step_probe();
+            } else {
                 self.now = self.now.max(until);
                 return;
-            };
-            self.now = at;
-            self.steps += 1;
-            self.handle_event(event);
+            }
         }
     }
 
@@ -517,6 +524,7 @@ impl Simulation {
         self.observe_v2(host);
         self.observe_v3(host);
         self.observe_proposals(host);
+        self.probes.plan_round((host, incarnation), self.now);
         self.queue.plan(self.now + self.rng.below(TICK), SimEvent::Tick(host, incarnation));
         for other in 0..self.hosts.len() as HostId {
             if other != host {

@@ -50,6 +50,7 @@ pub(super) struct SyncStatistics {
     average_bytes: u64,
     average_time: Duration,
     shortest_time: Option<Duration>,
+    pub(super) last_time: Option<Duration>,
     /// The size of all frames when the last sync began.
     appended_bytes: u64,
 }
@@ -61,6 +62,7 @@ impl SyncStatistics {
     }
 
     pub(super) fn sync_took(&mut self, time: Duration) {
+        self.last_time = Some(time);
         self.average_time = (self.average_time * (AVERAGED_SYNCS - 1) + time) / AVERAGED_SYNCS;
         self.shortest_time = Some(self.shortest_time.map_or(time, |shortest| shortest.min(time)));
     }

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use raft::StateRole;
-use ringd_storage::ids::MemberId;
+use ringd_storage::ids::{MemberId, Term};
 use ringd_storage::mix::splitmix;
 
 use super::Replica;
@@ -23,8 +23,36 @@ use crate::raft::message::{MessageType, PeerMessage};
 const ELECTION_SPREAD_PERCENT: usize = 40;
 /// Maximum number of election timeouts for which a candidate waits for the disks of other members.
 const VOTE_TIMEOUTS_MAX: usize = 4;
+/// Number of election timeouts for which a leader that has resigned leaves the election to the others.
+const ABSTENTION_TIMEOUTS: u64 = 3;
 
 impl Replica {
+    /// Gives up the leadership without a successor.
+    pub(super) fn resign(&mut self) {
+        let term = self.term();
+        self.raw.raft.become_follower(term.get(), 0);
+        self.set_election_timeout();
+
+        self.ended_term = Some(term);
+        self.transfer_tick = Some(self.ticks);
+        self.abstains_until = self.ticks + ABSTENTION_TIMEOUTS * self.election_ticks as u64;
+    }
+
+    pub(super) fn has_just_resigned(&self) -> bool {
+        self.ticks < self.abstains_until && self.ended_term == Some(self.term())
+    }
+
+    pub(crate) const fn ended_term(&self) -> Option<Term> {
+        self.ended_term
+    }
+
+    /// Reports that the leader of this term has resigned. Its remaining messages are ignored, because they would hold up the election.
+    pub(crate) fn end_term(&mut self, term: Term) {
+        if term == self.term() && self.ended_term.replace(term) != Some(term) && self.raw.raft.leader_id != 0 {
+            self.member_gone(self.leader());
+        }
+    }
+
     /// Reports that the process of another member has probably ended.
     pub(crate) fn member_gone(&mut self, member: MemberId) {
         self.cancel_transfer_to(member);

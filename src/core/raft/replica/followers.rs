@@ -50,6 +50,24 @@ impl Replica {
         }
     }
 
+    fn is_counted(&self, member: u64) -> bool {
+        self.activity.until.get(&member).is_some_and(|until| self.ticks <= *until)
+    }
+
+    pub(crate) fn answering_followers(&self) -> impl Iterator<Item = MemberId> {
+        self.followers().filter(|(id, _)| self.is_counted(*id)).map(|(id, _)| MemberId::new(id))
+    }
+
+    /// The last entry that a follower has acknowledged.
+    pub(crate) fn matched(&self, member: MemberId) -> RaftIndex {
+        RaftIndex::new(self.raw.raft.prs().get(member.get()).map_or(0, |progress| progress.matched))
+    }
+
+    /// Whether this node is the leader, and a follower can't continue without its snapshot.
+    pub(crate) fn needs_snapshot(&self, member: MemberId) -> bool {
+        self.lacks_log(member) || self.is_leader() && self.has_requested_snapshot(member.get())
+    }
+
     pub(crate) const fn set_first_in_wal(&mut self, first: RaftIndex) {
         self.activity.first_in_wal = first;
     }
@@ -114,7 +132,7 @@ impl Replica {
                 ProgressState::Snapshot => progress.matched.max(progress.pending_snapshot),
             };
             let receives_snapshot = progress.state == ProgressState::Snapshot;
-            let is_active = receives_snapshot || self.activity.until.get(&id).is_some_and(|until| self.ticks <= *until);
+            let is_active = receives_snapshot || self.is_counted(id);
 
             let counts = is_active && last >= log.base_index() && !ProgressMutation::DropFollowerEntries.is_on();
             counts.then(|| FollowerPosition {

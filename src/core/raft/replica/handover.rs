@@ -1,8 +1,9 @@
-//! Leadership transfers: before the process stops, at a client's request, and when the disk of the leader stalls.
+//! Leadership transfers: before the process stops, at a client's request, and when the leader is slow (`raft/delays.rs`).
 //!
-//! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads to a
-//! transfer if a follower's disk is demonstrably faster. While a follower catches up, the stall must also endanger requests, because
-//! the next leader would begin again with a snapshot of its own.
+//! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A slow leader whose transfer times
+//! out resigns, because the request may wait behind its appends for any time.
+
+use std::time::Duration;
 
 use raft::ProgressState;
 use ringd_storage::ids::MemberId;
@@ -12,12 +13,8 @@ use super::Replica;
 use crate::effects::{Effects, Notice};
 use crate::event::ClientToken;
 use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
-
-/// No shorter sync counts as stalled, whatever the timeouts are. This is ten times as long as a sync on a healthy disk.
-const DISK_STALL_MS_MIN: u64 = 500;
-/// Number of consecutive ticks in which a follower's log must be ahead of this node's durable log. Under overload, or if
-/// members share a disk, all syncs are slow and a follower may be ahead by chance, so a new leader would be no better.
-const QUICKER_TICKS: u32 = 3;
+use crate::raft::delays::meter::{Meter, Timing};
+use crate::raft::delays::succession::{Handovers, Tenure};
 
 /// A client's request to move the leadership.
 #[derive(Clone, Copy, Debug)]
@@ -28,35 +25,28 @@ struct TransferRequest {
     since: u64,
 }
 
-/// How long a sync may take before the leader hands over.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct StallLimits {
-    pub usual_ms: u64,
-    /// The limit while a follower catches up.
-    pub catch_up_ms: u64,
-    /// Other members may lack the entries of a follower that is further behind than this.
-    pub catch_up_entries: u64,
-}
-
 #[derive(Debug, Default)]
 pub struct Handover {
-    limits: StallLimits,
     requested: Option<TransferRequest>,
     /// The tick of the stop request.
     stop_since: Option<u64>,
-    /// Duration of the sync in progress, as reported since the last check.
-    stalled_ms: u64,
-    /// Duration of the sync at the last check.
-    last_stalled_ms: u64,
-    /// Number of consecutive checks in which a follower was ahead of this node's disk.
-    quicker_ticks: u32,
-    /// The earliest tick for another transfer because of the disk.
-    next_try: u64,
+    pub(crate) meter: Meter,
+    pub(crate) history: Handovers,
+    /// `--ringd-slow-leader-handover=false`
+    pub(crate) stays_when_slow: bool,
+    /// How much longer than a heartbeat interval the last tick took.
+    pub(crate) tick_delay: Duration,
+    /// Other members may lack the entries of a follower that is further behind than this.
+    catch_up_entries: u64,
+    last_tick: u64,
+    tenure: Option<Tenure>,
+    /// Whether this leader has begun a transfer because it is slow.
+    is_leaving: bool,
 }
 
 impl Handover {
-    pub(crate) fn new(limits: StallLimits) -> Self {
-        Self { limits, ..Self::default() }
+    pub(crate) fn new(timing: Timing, catch_up_entries: u64) -> Self {
+        Self { meter: Meter::new(timing), catch_up_entries, ..Self::default() }
     }
 
     /// Requests a transfer because the process is about to stop.
@@ -71,7 +61,7 @@ impl Handover {
 
     /// Reports the duration of the sync in progress.
     pub fn disk_stalled(&mut self, for_ms: u64) {
-        self.stalled_ms = for_ms;
+        self.meter.observed.sync_age = Duration::from_millis(for_ms);
     }
 
     /// Starts transfers and reports their results. If a transfer ends without a new leader, this method starts another one,
@@ -87,12 +77,20 @@ impl Handover {
                 self.stop_since = None;
                 notices.push(Notice::NotLeading);
             } else if !replica.is_transferring()
-                && let Some(to) = replica.furthest_voter()
+                && let Some(furthest) = replica.furthest_voter()
             {
-                replica.transfer_leadership_to(to);
+                let best = self.meter.delays().best_except(replica.id()).filter(|_| self.meter.is_suspect(furthest));
+                replica.transfer_leadership_to(best.map_or(furthest, |(_, member)| member));
             }
         }
-        self.check_disk(replica, tick, election_ticks, notices);
+
+        self.meter.time_appends(replica);
+        if std::mem::replace(&mut self.last_tick, tick) != tick {
+            let passed = self.meter.timing.heartbeat + self.tick_delay;
+            self.meter.tick(replica, passed, notices);
+            self.history.advance(passed);
+            self.leave_if_slow(replica, passed, notices);
+        }
     }
 
     fn advance_request(
@@ -109,6 +107,7 @@ impl Handover {
             ProposalOutcome::Failed(ProposalFailure::Timeout)
         } else {
             if replica.is_leader() && !replica.is_transferring() {
+                self.history.chosen = Some((replica.term(), to));
                 replica.transfer_leadership_to(to);
             }
             return;
@@ -117,33 +116,34 @@ impl Handover {
         responses.push(ProposalResponse { token, outcome });
     }
 
-    fn check_disk(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, notices: &mut Vec<Notice>) {
-        let stalled_ms = std::mem::take(&mut self.stalled_ms);
-        if stalled_ms == 0 || !replica.is_leader() {
+    fn leave_if_slow(&mut self, replica: &mut Replica, passed: Duration, notices: &mut Vec<Notice>) {
+        let (own, term) = (replica.id(), replica.term());
+        if self.tenure.take_if(|tenure| tenure.term != term).is_some() {
+            self.is_leaving = false;
+        }
+        if self.stays_when_slow || !replica.is_leader() || replica.is_transferring() {
             return;
         }
-        let is_same_sync = std::mem::replace(&mut self.last_stalled_ms, stalled_ms) < stalled_ms;
-        let quicker = replica.quicker_voter();
-        self.quicker_ticks = match quicker {
-            Some(_) if is_same_sync => self.quicker_ticks.saturating_add(1),
-            Some(_) => 1,
-            None => 0,
-        };
-
-        let StallLimits { usual_ms, catch_up_ms, catch_up_entries } = self.limits;
-        let is_catching_up =
-            replica.has_follower_behind(catch_up_entries) && !ProgressMutation::HandOverDuringCatchUp.is_on();
-        let limit_ms = if is_catching_up { catch_up_ms } else { usual_ms };
-        if stalled_ms >= limit_ms.max(DISK_STALL_MS_MIN)
-            && self.quicker_ticks >= QUICKER_TICKS
-            && tick >= self.next_try
-            && !replica.is_transferring()
-            && let Some(to) = quicker
-        {
-            self.next_try = tick + 2 * election_ticks;
-            replica.transfer_leadership_to(to);
-            notices.push(Notice::TransferringLeadership { to, stalled_ms });
+        if std::mem::take(&mut self.is_leaving) && self.meter.delays().is_slow(own) {
+            return replica.resign();
         }
+
+        let is_catching_up =
+            replica.has_follower_behind(self.catch_up_entries) && !ProgressMutation::HandOverDuringCatchUp.is_on();
+        let tenure = self.tenure.get_or_insert_with(|| Tenure::begin(term, own, &self.meter));
+        let Some(to) = tenure.due_successor(&self.meter, &mut self.history, is_catching_up, passed) else { return };
+
+        self.is_leaving = true;
+        self.history.record(term, own);
+        replica.transfer_leadership_to(to);
+
+        let delay = self.meter.delays().delay(own).unwrap_or_default().max(self.meter.disk_wait());
+        notices.push(Notice::TransferringLeadership { to, stalled_ms: delay.as_millis() as u64 });
+    }
+
+    /// Whether the rule permits a transfer that isn't necessary.
+    pub(crate) fn may_prefer(&self, member: MemberId) -> bool {
+        self.stays_when_slow || self.meter.is_fit(member)
     }
 }
 

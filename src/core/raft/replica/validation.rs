@@ -57,6 +57,7 @@ impl Replica {
                 return Err(MessageRejection::Untimely);
             }
         }
+        require(!from_leader || self.ended_term != Some(Term::new(message.term)), MessageRejection::Untimely)?;
 
         match kind {
             MessageType::MsgAppend => validate_entries(message),

@@ -1,0 +1,70 @@
+//! Connects the node with the measurement of delays (`raft/delays.rs`).
+
+use ringd_storage::ids::MemberId;
+use ringd_storage::payload::FormatLevel;
+
+use super::Node;
+use crate::etcd::trial::{Program, Stage};
+use crate::raft::delays::MemberDelay;
+use crate::raft::delays::report::Report;
+
+impl Node {
+    #[doc(hidden)]
+    pub const fn set_hands_over_when_slow(&mut self, is_on: bool) {
+        self.handover.stays_when_slow = !is_on;
+    }
+
+    /// The delays of this member, and of those that have reported theirs recently.
+    #[doc(hidden)]
+    pub fn member_delays(&self) -> Vec<MemberDelay> {
+        self.handover.meter.by_cause().collect()
+    }
+
+    /// Whether requests that need the quorum must be refused, because other members can serve them and this one can't.
+    #[doc(hidden)]
+    pub const fn is_unavailable(&self) -> bool {
+        self.availability.is_unavailable()
+    }
+
+    /// What this member adds to its answers to another member's probes, if that member can read it.
+    #[doc(hidden)]
+    pub fn report_for(&self, member: MemberId) -> Option<Report> {
+        self.shared.member_reads(member, FormatLevel::LEVEL_7).then(|| Report {
+            measurements: self.handover.meter.own(),
+            serves_at: self.serves_with_quorum().then(|| self.applied()),
+            ended_term: self.shared.replica.ended_term(),
+            handovers: self.handover.history,
+        })
+    }
+
+    pub(super) fn receive_report(&mut self, member: MemberId, report: Report) {
+        if let Some(term) = report.ended_term {
+            self.shared.replica.end_term(term);
+        }
+        self.handover.history.merge(report.handovers);
+        self.handover.meter.receive(member, report);
+    }
+
+    pub(super) fn tick_health(&mut self) {
+        if self.start.is_published() {
+            let follows_etcd = self.program_of(self.leader()) == Program::Etcd;
+            self.availability.tick(&self.shared, &self.handover.meter, follows_etcd, &mut self.early_effects.notices);
+        }
+
+        self.handover.meter.observed.can_lead =
+            self.is_current_voter() && self.shared.replica.may_campaign() && !self.takeover.is_disk_full;
+    }
+
+    fn is_current_voter(&self) -> bool {
+        let has_state = self.start.is_published() && !self.is_blocked() && self.stage() != Stage::Differs;
+        has_state && !self.availability.is_behind() && self.is_voter(self.shared.config.id)
+    }
+
+    fn serves_with_quorum(&self) -> bool {
+        let meter = &self.handover.meter;
+        // A leader stays in office while the disks of all its followers hang.
+        let delay = meter.delays().delay(self.shared.config.id);
+        let can_commit = delay.is_some_and(|delay| delay < meter.timing.patience() / 2);
+        can_commit && self.is_current_voter() && self.shared.replica.has_leader_contact()
+    }
+}
