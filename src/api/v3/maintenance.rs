@@ -102,6 +102,8 @@ pub fn push_status(
     }
     if node.state_differs() {
         errors.push(status::STATE_DIFFERS.message.into_owned());
+    } else if node.is_unavailable() {
+        errors.push(status::MEMBER_BEHIND.message.into_owned());
     }
 
     // A size of zero would be left out of the message. etcd always reports one.

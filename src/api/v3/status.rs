@@ -158,6 +158,9 @@ macro_rules! rejections {
     };
 }
 
+pub(crate) const MEMBER_BEHIND: Status =
+    Status::fixed(Code::Unavailable, "etcdserver: this member can't keep up with the cluster: use another member");
+
 pub(crate) const SNAPSHOT_CANCELLED: Status = Status::fixed(
     Code::Unavailable,
     "etcdserver: the snapshot was cancelled, because writes need the space of the compacted revisions that it kept: try again with a \

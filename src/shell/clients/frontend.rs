@@ -171,6 +171,12 @@ impl Frontend {
         self.member.node.borrow().state_differs()
     }
 
+    /// Whether requests that need the quorum are refused, because only other members can serve them.
+    #[inline]
+    pub fn is_unavailable(&self) -> bool {
+        self.member.node.borrow().is_unavailable()
+    }
+
     /// Whether etcd can start on this member's data directory.
     pub fn is_way_back_open(&self) -> bool {
         self.member.disk.mirror.is_active()

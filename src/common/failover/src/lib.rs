@@ -17,6 +17,10 @@ pub const CHECK_LIMIT: Duration = Duration::from_secs(2);
 pub const CHECK_PATH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
 /// The error with which members reject a request before it has any effect.
 pub const NO_LEADER: &str = "etcdserver: no leader";
+/// Like [`NO_LEADER`], from a member that knows that others can serve.
+#[doc(hidden)]
+pub const REFUSED: &str =
+    "etcdserver: this member can't keep up with the cluster, and has refused the request: use another member";
 
 /// See [`Roster::should_leave`]. It is longer than the time in which all members learn of a new leader.
 const LEAVE_AFTER: Duration = Duration::from_secs(1);

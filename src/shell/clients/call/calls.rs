@@ -14,6 +14,7 @@ use ringd_storage::payload::client::TraceId;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 
+use super::failure::REFUSED;
 use super::results::{FoundValues, WorkResult};
 use super::state::{Call, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer, Writers};
@@ -32,6 +33,7 @@ use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
+use crate::shell::clients::service::unavailable;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::memory::limits::AUTH_FREE_BYTES;
@@ -282,6 +284,7 @@ impl Calls {
     /// Calls `propose` if a change of members or alarms can be proposed for a call of the v3 API.
     pub fn administrate(&mut self, bytes: usize, propose: impl FnOnce(&mut Self)) -> CallResult {
         match self.admit_administration(bytes) {
+            admission if unavailable::refuses_write(self.front, admission) => return Err(REFUSED),
             Admission::Yes => propose(self),
             Admission::Later => return Ok(Next::AfterRoom),
             Admission::Refused(WriteRejection::Overload) => return Err(status::TOO_MANY_REQUESTS),

@@ -4,6 +4,7 @@
 //! response.
 
 use super::calls::Calls;
+use super::failure::REFUSED;
 use super::responder::Responder;
 use super::state::{Call, ResponseFormat};
 use crate::api::v3::response::ResponsePieces;
@@ -15,6 +16,7 @@ use crate::shell::clients::transport::json::{self, Incomplete, JsonResponse};
 use crate::wire::grpc::{self, GrpcCall};
 use crate::wire::http2::byte_queue::ByteQueue;
 use crate::wire::http2::connection::Http2Connection;
+use crate::wire::http2::frame::ErrorCode;
 
 impl Calls {
     /// Takes the options out of a gRPC call, and returns them with the HTTP/2 connection. If the call continues, the
@@ -172,6 +174,7 @@ impl Calls {
             let call = http.kept(id).map(std::mem::take);
             match error {
                 None => grpc::finish(http, id, &grpc, out),
+                Some(status) if *status == REFUSED => http.reset(id, ErrorCode::RefusedStream, out).is_some(),
                 Some(status) => grpc::reject(http, id, &grpc, out, status),
             };
             if let Some(call) = call {

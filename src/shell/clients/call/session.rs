@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::calls::{Calls, Next, Starved};
-use super::failure::timed_out;
+use super::failure::{REFUSED, timed_out};
 use super::long::{Lifetime, Wakeup};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
@@ -39,7 +39,7 @@ use crate::shell::clients::service::v2;
 use crate::shell::clients::service::v3::{
     auth, cluster, election, hash, health, kv, lease, lease_list, locks, maintenance, range_stream, snapshot, watch,
 };
-use crate::shell::clients::service::{differing, permissions};
+use crate::shell::clients::service::{differing, permissions, unavailable};
 use crate::shell::clients::transport::json::{JsonCall, JsonResponse, read_messages};
 use crate::shell::host::clock;
 use crate::shell::memory::requests::KeptMessage;
@@ -152,6 +152,8 @@ pub struct Session {
     auth_versions: Versions,
     /// The value of `LocalMember::differences` when the calls in progress began.
     differences: u64,
+    /// Whether the node was unavailable in the last step. No stream has begun since then.
+    was_unavailable: bool,
 }
 
 impl Session {
@@ -170,6 +172,7 @@ impl Session {
             unpacking: 0,
             outcomes: Vec::new(),
             needs_leader: false,
+            was_unavailable: false,
             auth_versions: Versions::default(),
         }
     }
@@ -192,6 +195,8 @@ impl Session {
         calls.endless += usize::from(has_no_end);
         if calls.front.state_differs() && differing::rejects_call(method) {
             calls.reject(id, &status::STATE_DIFFERS, out);
+        } else if let Some(status) = unavailable::rejection_at_start(calls.front, method, needs_leader) {
+            calls.reject(id, &status, out);
         } else if needs_leader {
             self.needs_leader |= method.kind() != CallKind::Unary;
             if !calls.front.member.node.borrow().expects_leader() {
@@ -589,6 +594,11 @@ impl Session {
             differing::end_calls(calls, out);
         }
 
+        let is_unavailable = calls.front.is_unavailable();
+        if !std::mem::replace(&mut self.was_unavailable, is_unavailable) && is_unavailable {
+            unavailable::end_streams(calls, out);
+        }
+
         calls.check_permissions();
         let conn = Rc::clone(&calls.conn);
         if conn.results.has_news.replace(false) || !self.outcomes.is_empty() {
@@ -704,9 +714,12 @@ impl Session {
 
     fn round_ended(&mut self, id: CallId, is_confirmed: bool, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
+        let is_refused = !is_confirmed && calls.front.is_unavailable();
         match calls.state(id) {
             None => {}
             Some(State::WaitingText(_)) => self.resume(id, Some(is_confirmed), out),
+            Some(State::Waiting(..)) if is_refused => calls.reject(id, &REFUSED, out),
+            Some(_) if is_refused => calls.reject(id, &status::MEMBER_BEHIND, out),
             Some(_) if !is_confirmed => {
                 let front = calls.front;
                 let begun = calls.get(id).and_then(|call| call.open).map_or(front.now.get(), |(_, begun)| begun);

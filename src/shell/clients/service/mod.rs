@@ -9,5 +9,6 @@ pub(crate) mod etcd;
 pub(crate) mod ops;
 pub(crate) mod permissions;
 pub(crate) mod routes;
+pub(crate) mod unavailable;
 pub(crate) mod v2;
 pub(crate) mod v3;

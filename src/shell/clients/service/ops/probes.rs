@@ -17,6 +17,7 @@ use crate::wire::http_response::{ResponseHead, TEXT, append_response_bytes};
 /// How long a check waits for a quorum, as in etcd 3.4.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 const STATE_DIFFERS: &str = "the state of this member differs from that of the majority";
+const UNAVAILABLE: &str = "this member can't keep up with the cluster";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
@@ -107,6 +108,7 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
         _ if query.is_serializable() => None,
         Some(true) => None,
         _ if !front.member.node.borrow().has_leader() => Some("RAFT NO LEADER"),
+        _ if front.is_unavailable() => Some(UNAVAILABLE),
         None => return Next::AfterRound(Some(QUORUM_TIMEOUT)),
         Some(false) => Some("RANGE ERROR:etcdserver: request timed out"),
     };
@@ -141,10 +143,12 @@ pub fn serve(
     }
 
     if needs_quorum {
-        let Some(is_confirmed) = call.attempt.is_confirmed else {
-            return Some(Next::AfterRound(Some(QUORUM_TIMEOUT)));
+        let result = match call.attempt.is_confirmed {
+            _ if front.is_unavailable() => Err(UNAVAILABLE.to_owned()),
+            None => return Some(Next::AfterRound(Some(QUORUM_TIMEOUT))),
+            Some(true) => Ok(()),
+            Some(false) => Err("no quorum answered in time".to_owned()),
         };
-        let result = if is_confirmed { Ok(()) } else { Err("no quorum answered in time".to_owned()) };
         results.push((LINEARIZABLE_READ, result));
     }
 

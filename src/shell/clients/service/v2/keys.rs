@@ -29,8 +29,8 @@ use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::etcd::promotion;
-use crate::shell::clients::service::permissions;
 use crate::shell::clients::service::v2::large::{LargeResponse, TreeBody};
+use crate::shell::clients::service::{permissions, unavailable};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::memory::responses::OUT_HIGH_BYTES;
@@ -111,7 +111,12 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             match call.attempt.is_confirmed {
                 None if quorum => return Next::AfterRound(None),
                 Some(false) => {
-                    front.responder.error(out, &timed_out(front, context.begun).error(), context);
+                    let error = if front.is_unavailable() {
+                        unavailable::v2_error()
+                    } else {
+                        timed_out(front, context.begun).error()
+                    };
+                    front.responder.error(out, &error, context);
                     return Next::Served;
                 }
                 _ => {}
@@ -135,6 +140,11 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 front.member.metrics.hot.see(path);
                 front.responder.count_received(context);
             }
+            if front.is_unavailable() {
+                front.responder.error(out, &unavailable::v2_error(), context);
+                return Next::Served;
+            }
+
             let grant = PermissionGrant::new(head, path, permission, sender);
             let options = watch::WatchOptions { recursive, stream, wait_index };
             watch::begin(calls, call.id, context, grant, options, found, out)
@@ -175,7 +185,10 @@ fn propose(
         |node| SizeChange::of(&write, node.store()),
         |node| MemoryNeed::of_v2(&write, node.store()),
     );
+    let is_refused = unavailable::refuses_write(front, admission);
     let error = match admission {
+        _ if is_refused && call.is_behind_writes => return Next::AfterWrites,
+        _ if is_refused => unavailable::v2_error(),
         Admission::Yes => {
             front.responder.count_received(context);
             let token = calls.expect_result(call.id, WritePurpose::Http(form, context));

@@ -1,7 +1,8 @@
 //! `grpc.health.v1.Health`, which load balancers and Kubernetes use for probes.
 //!
 //! As in etcd, the status is that of the whole server (the service without a name), and it is SERVING as soon as
-//! clients are served, also while there is no leader. `/readyz` checks more.
+//! clients are served, also while there is no leader. It is NOT_SERVING while clients should use another member.
+//! `/readyz` checks more.
 
 use crate::api::v3::proto::{push_number, read};
 use crate::api::v3::rpc::Method;
@@ -25,7 +26,7 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
     })?;
     let status = match () {
         () if !is_known => SERVICE_UNKNOWN,
-        () if calls.front.state_differs() => NOT_SERVING,
+        () if calls.front.state_differs() || calls.front.is_unavailable() => NOT_SERVING,
         () => SERVING,
     };
 
@@ -40,7 +41,7 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
     Ok(Next::Served)
 }
 
-/// A stream of `Watch`, whose service doesn't change its status while the server runs.
+/// A stream of `Watch`, which ends with an error when the member stops serving.
 struct HealthWatch;
 
 impl LongCall for HealthWatch {

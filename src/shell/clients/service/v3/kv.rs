@@ -23,10 +23,10 @@ use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{growth_max, is_read_only};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
-use crate::shell::clients::call::failure::failure;
+use crate::shell::clients::call::failure::{REFUSED, failure};
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::permissions;
+use crate::shell::clients::service::{permissions, unavailable};
 use crate::shell::memory::requests::KeptMessage;
 
 /// Number of keys that are processed at once, which takes about a tenth of a millisecond.
@@ -201,6 +201,10 @@ pub fn admit(
         let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
         calls.admit(bytes, growth, |_| change, |node| MemoryNeed::of_v3(write, node.mvcc()))
     };
+
+    if unavailable::refuses_write(front, admission) {
+        return Err(REFUSED);
+    }
 
     let frees_memory = admission != Admission::Yes && front.member.node.borrow().mvcc().urge_compaction();
     match admission {

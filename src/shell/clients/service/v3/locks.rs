@@ -2,8 +2,8 @@
 //!
 //! 1. A client gets the lock only if its key is certainly the first one: according to the transaction that has created
 //!    the key, or after a round of ReadIndex.
-//! 2. The key of a client that stops waiting is deleted. If the key is being created at that moment, it remains until
-//!    its lease ends.
+//! 2. The key of a client that stops waiting is deleted. If the key is being created at that moment, or the node is
+//!    unavailable, it remains until its lease ends.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -93,6 +93,11 @@ impl LongCall for LockWaiter {
     fn end(self: Box<Self>, calls: &mut Calls) {
         if let Some(watcher) = self.watcher {
             calls.stop_watching(watcher);
+        }
+
+        // The client may get the lock with the same key at another member, and a late deletion would take it away.
+        if calls.front.is_unavailable() {
+            return;
         }
 
         // If the log has no room, the entry remains until its lease ends.
