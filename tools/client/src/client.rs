@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_failover::{CHECK_INTERVAL, CHECK_LIMIT, CHECK_PATH, ChoiceLimits, Health, NO_LEADER, Roster};
+use ringd_failover::{CHECK_INTERVAL, CHECK_LIMIT, CHECK_PATH, ChoiceLimits, Health, NO_LEADER, REFUSED, Roster};
 
 use crate::deep::{self, DEPTH_MAX, GO_DEPTH_MAX};
 use crate::encode::{clean_path, encode_form, escape_path};
@@ -397,7 +397,7 @@ impl Client {
             let (failure, health, may_have_acted) = match self.attempt(&endpoint, call, limits) {
                 Ok(response) if response.status >= 500 => {
                     let said = Said::from(&response);
-                    let may_have_acted = !said.reason.contains(NO_LEADER);
+                    let may_have_acted = !(said.reason.contains(NO_LEADER) || said.reason.contains(REFUSED));
                     (Failure::Server(said), Health::Unavailable, may_have_acted)
                 }
                 Ok(response) => {

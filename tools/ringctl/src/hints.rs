@@ -5,6 +5,8 @@ use std::sync::OnceLock;
 use ringd_client::ClientError;
 use ringd_input::flaw;
 
+const SLOW_MEMBER: &str = "The member may be too slow. Add the others to --endpoints. `ringctl top` shows the cause.";
+
 /// Follows the error in scripts as well.
 pub const V2_IS_OFF: &str = "The v2 API is off at this endpoint (--enable-v2=false), and this command needs it. The commands \
     of API 3 for keys are put, get, del and watch.";
@@ -77,6 +79,7 @@ const V2_HINTS: &[(&[&str], &str)] = &[
         &["answered 502", "answered 504"],
         "A proxy can't reach the server. Use a member as the endpoint, with --no-sync.",
     ),
+    (&["has refused the request"], SLOW_MEMBER),
     (
         &["etcdserver: request timed out", "etcdserver: no leader", "has no leader"],
         "The cluster may have lost its quorum. `ringctl cluster-health` shows which members are running.",
@@ -164,6 +167,7 @@ const V3_HINTS: &[(&[&str], &str)] = &[
         &["connect: connection refused", "no connection within", "failed to lookup"],
         "No endpoint answered. Check that the server is running, and that --endpoints (or ETCDCTL_ENDPOINTS) has its client URL.",
     ),
+    (&["has refused the request"], SLOW_MEMBER),
     (
         &["etcdserver: request timed out", "etcdserver: no leader"],
         "The cluster may have lost its quorum. `ringctl endpoint status --cluster` shows which members are running.",

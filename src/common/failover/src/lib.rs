@@ -5,7 +5,8 @@
 //! 2. No member is excluded. If all have failed, all are tried.
 //! 3. If there is a choice, a member is checked before its first request, and then every [`CHECK_INTERVAL`].
 //! 4. Reads, watches and renewals leave a member that can't serve while another one can.
-//! 5. A write goes to a second member only if the first one hasn't received it, or has rejected it with [`NO_LEADER`].
+//! 5. A write goes to a second member only if the first one hasn't received it, or has rejected it before any effect, as with
+//!    [`NO_LEADER`].
 
 use std::time::Duration;
 

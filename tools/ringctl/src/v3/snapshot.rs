@@ -173,8 +173,8 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
 
     if health == Health::Unavailable {
         output::eprintln(&format!(
-            "Warning: the member at {name} has no leader, so the snapshot may lack the latest writes. If other members \
-             have a quorum, save a snapshot there."
+            "Warning: the member at {name} has no leader or is behind, so the snapshot may lack the latest writes. If other \
+             members have a quorum, save a snapshot there."
         ));
     }
     Ok(())

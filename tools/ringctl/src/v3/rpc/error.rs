@@ -115,8 +115,11 @@ impl RpcError {
 
 impl From<h2::Error> for RpcError {
     fn from(error: h2::Error) -> RpcError {
-        let rejected = error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM);
-        RpcError::Connection { why: format!("the connection was lost: {error}"), may_be_processed: !rejected }
+        if error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM) {
+            RpcError::not_connected("the member has refused the request")
+        } else {
+            RpcError::unexpected_response(format!("the connection was lost: {error}"))
+        }
     }
 }
 
