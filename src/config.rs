@@ -265,6 +265,7 @@ impl SettingValues {
             proxy,
             force_new_cluster: self.bool(flag!("force-new-cluster")),
             rejoin: self.bool(flag!("ringd-rejoin")),
+            slow_leader_handover: self.bool(flag!("ringd-slow-leader-handover")),
             skip_unreadable_entries: self.bool(flag!("ringd-skip-unreadable-entries")),
             allow_old_etcd: self.bool(flag!("ringd-allow-old-etcd")),
             is_takeover_manual: self.has(choice!("ringd-takeover", "manual")),

@@ -62,6 +62,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// `--ringd-rejoin`.
     pub rejoin: bool,
+    /// `--ringd-slow-leader-handover`.
+    pub slow_leader_handover: bool,
     /// `--ringd-skip-unreadable-entries`.
     pub skip_unreadable_entries: bool,
     /// `--ringd-allow-old-etcd`.

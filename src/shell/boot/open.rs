@@ -362,6 +362,7 @@ fn build_node(
     let mut node = Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))?;
 
     node.set_memory_capacity(memory.size.capacity());
+    node.set_hands_over_when_slow(config.slow_leader_handover);
     let ComparisonSettings { interval, interval_after_compaction, at_start } = config.comparison;
     node.set_comparison_policy(ComparisonPolicy { interval, interval_after_compaction, at_start });
     if let TokenSettings::Simple { ttl } = config.tokens {
