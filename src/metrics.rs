@@ -185,6 +185,8 @@ pub struct Metrics {
     pub comparisons: [Cell<u64>; COMPARISON_NAMES.len()],
     /// How often the state of this member has differed from that of the majority.
     pub state_differences: Cell<u64>,
+    /// How often this member has begun to hand the leadership over because it was slow.
+    pub(crate) slow_handovers: Cell<u64>,
 }
 
 impl Default for Metrics {
@@ -237,6 +239,7 @@ impl Default for Metrics {
             appends_sent: Cell::default(),
             comparisons: Default::default(),
             state_differences: Cell::default(),
+            slow_handovers: Cell::default(),
         }
     }
 }

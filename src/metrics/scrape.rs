@@ -1,6 +1,7 @@
 //! The values for `/metrics` that other modules have.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Numbers of successful and failed operations of the v2 API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +54,18 @@ pub struct Replacement {
     pub etcd_members: Vec<String>,
 }
 
+/// The delay of a member that has one cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CausedDelay {
+    /// ID of the member in hexadecimal form.
+    pub member: String,
+    pub name: String,
+    pub cause: &'static str,
+    pub delay: Duration,
+    /// Whether this cause makes the member slow.
+    pub is_slow: bool,
+}
+
 /// Values from other modules, which are read for each request for `/metrics`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scrape {
@@ -77,6 +90,9 @@ pub struct Scrape {
     pub has_leader: bool,
     pub is_leader: bool,
     pub is_learner: bool,
+    /// Whether this member refuses requests that need the quorum.
+    pub is_unavailable: bool,
+    pub delays: Vec<CausedDelay>,
     /// Index of the last committed entry.
     pub committed: u64,
     /// Index of the last applied entry.

@@ -7,7 +7,7 @@ use prometheus::{Encoder, TextEncoder};
 
 use super::calls::LabeledHistogram;
 use super::cells::{LabeledValue, float, get};
-use super::scrape::{Scrape, StoreCounts};
+use super::scrape::{CausedDelay, Scrape, StoreCounts};
 use super::{COMPARISON_NAMES, DISK_BOUNDS, Histogram, KIND_NAMES, Metrics, PeerMetrics, STEP_NAMES};
 
 /// The type of a metric, and the function that reads its values.
@@ -457,6 +457,16 @@ const TABLE: &[MetricRow] = &[
         Distribution(|m| &m.loop_stall),
     ),
     (
+        "ringd_member_delay_seconds",
+        "Current delay of each member, by the labels member (its ID), name and cause: disk, link (round trip to a quorum) or processor.",
+        LabeledGauges(|_, s| delays(s, |one| one.delay.as_secs_f64())),
+    ),
+    (
+        "ringd_member_slow",
+        "1 while a member is much slower than the others, else 0. The labels are those of ringd_member_delay_seconds.",
+        LabeledGauges(|_, s| delays(s, |one| flag(one.is_slow))),
+    ),
+    (
         "ringd_memory_capacity_bytes",
         "The fixed memory that this member can hold.",
         Gauge(|_, s| float(s.memory_capacity_bytes)),
@@ -530,6 +540,11 @@ const TABLE: &[MetricRow] = &[
         LabeledGauges(|_, s| info("kind", s.ring)),
     ),
     (
+        "ringd_slow_leader_handovers_total",
+        "Times that this member began to hand the leadership over because it was slow.",
+        Counter(|m, _| get(&m.slow_handovers)),
+    ),
+    (
         "ringd_snapshot_time_seconds",
         "When this process last saved a snapshot, in seconds since 1970, or 0.",
         Gauge(|m, _| get(&m.snapshot_saved) / NANOS_PER_SECOND),
@@ -560,6 +575,11 @@ const TABLE: &[MetricRow] = &[
         Distribution(|m| &m.sync),
     ),
     ("ringd_syncs_total", "Syncs of the write-ahead log.", Counter(|_, s| float(s.syncs))),
+    (
+        "ringd_unavailable",
+        "1 while this member refuses requests because it cannot keep up with the cluster, else 0.",
+        Gauge(|_, s| flag(s.is_unavailable)),
+    ),
     (
         "ringd_version",
         "ringd's own version, as the label version.",
@@ -618,6 +638,14 @@ fn method(kind: usize) -> (&'static str, String) {
 
 fn action(name: &str, count: u64) -> LabeledValue {
     (vec![("action", name.to_owned())], float(count))
+}
+
+/// A value for each member and cause. `ringctl top` and the console rely on the order of the labels.
+fn delays(scrape: &Scrape, value: fn(&CausedDelay) -> f64) -> Vec<LabeledValue> {
+    let labels = |one: &CausedDelay| {
+        vec![("cause", one.cause.to_owned()), ("member", one.member.clone()), ("name", one.name.clone())]
+    };
+    scrape.delays.iter().map(|one| (labels(one), value(one))).collect()
 }
 
 /// `all` includes the recursive reads.

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use regex::Regex;
-use ringd_testkit::Instance;
 use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Instance, wait_until};
 
 use super::common::samples;
 use super::monitoring::{ROOT, read, used_member};
@@ -41,6 +41,7 @@ fn every_alert_has_a_test_and_is_in_the_manual() {
 fn a_member_exports_the_metrics_of_the_rules_the_dashboard_and_the_manual() {
     let files = CertificateFiles::new();
     let (instance, _server) = used_member(&files);
+    wait_until("the first measurement of delays", || instance.metrics().contains("ringd_member_delay_seconds"));
     let (text, samples) = (instance.metrics(), samples(&instance));
 
     let metric = Regex::new(r"\b(ringd|etcd|grpc_server|process)_\w+").expect("a pattern");

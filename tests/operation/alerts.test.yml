@@ -121,6 +121,22 @@ tests:
         eval_time: 2m
         exp_samples: []
 
+  - name: two members report the same slow member, and another one is slow for a moment
+    interval: 1m
+    input_series:
+      - {series: 'ringd_member_slow{job="kv", instance="a", member="c3", name="rome", cause="disk"}', values: '1x10'}
+      - {series: 'ringd_member_slow{job="kv", instance="b", member="c3", name="rome", cause="disk"}', values: '1x10'}
+      - {series: 'ringd_member_slow{job="kv", instance="a", member="c3", name="rome", cause="link"}', values: '0x10'}
+      - {series: 'ringd_member_slow{job="kv", instance="a", member="b2", name="oslo", cause="link"}', values: '0x4 1 0x4'}
+    alert_rule_test:
+      - alertname: RingdSlowMember
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kv, member: c3, name: rome, cause: disk}
+            exp_annotations:
+              summary: The member rome is slow because of its disk.
+              description: If another member fails, all requests wait for this one. See slow-members.md in the manual.
+
   - name: a slow and a fast disk
     interval: 1m
     input_series:

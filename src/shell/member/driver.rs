@@ -406,6 +406,7 @@ impl LocalMember {
             Notice::NotLeading => self.signals.not_leading.notify(),
             Notice::TailCutFileObsolete => self.signals.note_obsolete.notify(),
             Notice::TransferringLeadership { to, stalled_ms } => {
+                metrics::add(&self.metrics.slow_handovers, 1);
                 slowness::log_handover(&self.node.borrow(), *to, *stalled_ms);
             }
             Notice::MemberSlow(delay) => slowness::log_slow(&self.node.borrow(), delay),

@@ -85,6 +85,15 @@ groups:
           summary: "{{ $labels.instance }} rejects writes because its disk is full."
           description: Enlarge the disk, or move other files away. Leave the files of the data directory in place.
 
+      - alert: RingdSlowMember
+        # All members report a slow one, which may not respond to Prometheus itself.
+        expr: max by (job, member, name, cause) (ringd_member_slow) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.name }} is slow because of its {{ $labels.cause }}.
+          description: If another member fails, all requests wait for this one. See slow-members.md in the manual.
+
       - alert: RingdSlowDisk
         expr: >-
           histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25

@@ -4,9 +4,10 @@
 use crate::core::etcd::checks::{Check, Checks};
 use crate::core::etcd::trial::{Program, Stage};
 use crate::core::node::Node;
+use crate::core::raft::delays::{Cause, MemberDelay};
 use crate::core::v2::{Counter, Stats};
 use crate::core::v3::{Mvcc, OperationCounts};
-use crate::metrics::scrape::{MvccCounts, Replacement, Scrape, StoreCounts};
+use crate::metrics::scrape::{CausedDelay, MvccCounts, Replacement, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::process;
 use crate::shell::net::tls;
@@ -40,6 +41,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
         has_leader: node.has_leader(),
         is_leader: node.is_leader(),
         is_learner: node.is_learner(),
+        is_unavailable: node.is_unavailable(),
+        delays: delays(&node),
         committed: node.committed().get(),
         applied: node.applied().get(),
         term: node.term().get(),
@@ -90,6 +93,20 @@ pub fn scrape(front: &Frontend) -> Scrape {
 pub fn failed_checks(node: &Node) -> impl Iterator<Item = Check> {
     let failed: Checks = node.findings().iter().map(|finding| finding.check).collect();
     failed.iter().filter(|check| check.prevents(Checks::default()))
+}
+
+fn delays(node: &Node) -> Vec<CausedDelay> {
+    let by_cause = |delay: MemberDelay| {
+        let name = node.members().get(delay.member).map_or("", |member| &member.name);
+        Cause::ALL.map(|cause| CausedDelay {
+            member: delay.member.to_string(),
+            name: name.to_owned(),
+            cause: cause.name(),
+            delay: delay.of(cause),
+            is_slow: delay.slow == Some(cause),
+        })
+    };
+    node.member_delays().into_iter().flat_map(by_cause).collect()
 }
 
 fn replacement(front: &Frontend, node: &Node) -> Option<Replacement> {
