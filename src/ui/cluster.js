@@ -118,6 +118,12 @@ const stage = member => labelValues(last(member).ringd_replacement_stage)[0];
 /** The checks that fail in each trial, or that the stage reports. */
 const EXPECTED = ['etcd', 'voters', 'hash'];
 
+/** Why a member is slow, if it is. The reports of all connected members count, because a slow one may not answer. */
+function slowCause({ id }, connected) {
+	const reports = connected.flatMap(member => last(member).ringd_member_slow ?? []);
+	return ['disk', 'link', 'processor'].find(cause => total(reports, new RegExp(`^cause="${cause}",member="${id}",`)));
+}
+
 /** The problems of the cluster, each with the way to solve it, and a sentence about its state, as in `ringctl top`. */
 export function summary() {
 	const all = [...members.values()];
@@ -133,6 +139,12 @@ export function summary() {
 		problems.push(
 			`There is no leader, so writes fail: at least ${quorum} of ${voters.length} members must be reachable.`
 		);
+	}
+	for (const member of all) {
+		const cause = slowCause(member, connected);
+		const faults = cause ? [`is slow because of its ${cause}`] : [];
+		if (member.isConnected && last(member).ringd_unavailable) faults.push('refuses requests');
+		if (faults.length) problems.push(`Member ${member.name} ${faults.join(', and ')}: see slow-members.md in the manual.`);
 	}
 	for (const member of connected) {
 		if (last(member).ringd_disk_full) problems.push(`The disk of ${member.name} is full: free some space.`);

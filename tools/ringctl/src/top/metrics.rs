@@ -16,6 +16,17 @@ pub struct ClusterSample {
     pub members: Vec<MemberSample>,
 }
 
+impl ClusterSample {
+    /// Why the member with this ID is slow. The reports of all members count, because a slow one may not answer.
+    pub fn slow_cause(&self, id: &str) -> Option<&'static str> {
+        ["disk", "link", "processor"].into_iter().find(|cause| {
+            let start = format!(r#"{{cause="{cause}",member="{id}","#);
+            let mut reports = self.members.iter().flat_map(|sample| &sample.metrics);
+            reports.any(|metrics| metrics.sum_of("ringd_member_slow", |labels| labels.starts_with(&start)) > Some(0.0))
+        })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct MemberSample {
     pub member: Member,

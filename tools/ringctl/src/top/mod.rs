@@ -43,7 +43,8 @@ The fields of --json, which are null if they are unknown:
   members[]       id, name, clientURLs[], reachable, error, role (leader, follower, learner, no leader),
                   raftTerm, raftIndex, appliedIndex, behind (entries), etcdIndex, revision, opsPerSecond,
                   batchEntries (mean), syncP50Seconds, syncP99Seconds, watchers, connections,
-                  cpu (1: one processor), writesPending, residentBytes, storeBytes, quotaBytes, noSpace, diskFull
+                  cpu (1: one processor), writesPending, residentBytes, storeBytes, quotaBytes, noSpace, diskFull,
+                  slow (disk, link, processor; null if it isn't), unavailable (it refuses requests)
   hotPrefixes[]   prefix, share (0 to 1); at most ten, the largest first
   problems[]      sentences for people";
 

@@ -38,6 +38,10 @@ pub struct MemberRow {
     pub no_space: Option<bool>,
     pub memory_full: Option<bool>,
     pub disk_full: Option<bool>,
+    /// Why the member is slow: `disk`, `link` or `processor`.
+    pub slow: Option<&'static str>,
+    /// Whether the member refuses requests that need the quorum.
+    pub unavailable: Option<bool>,
     /// In seconds since 1970. 0 if the member has saved no snapshot since its start.
     pub snapshot_saved_at: Option<f64>,
 }

@@ -23,6 +23,7 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
             "There is no leader, so writes fail: at least {quorum} of {voters} members must be reachable."
         ));
     }
+    problems.extend(members.iter().flat_map(slowness));
     let full = reached.iter().filter(|row| row.disk_full == Some(true));
     problems.extend(full.map(|row| format!("The disk of {} is full: free some space.", row.label())));
     if reached.iter().any(|row| row.memory_full == Some(true)) {
@@ -48,6 +49,16 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
     });
 
     (problems, format!("{}.", facts.join("; ")))
+}
+
+fn slowness(row: &MemberRow) -> Option<String> {
+    let problem = match (row.slow, row.unavailable) {
+        (Some(cause), Some(true)) => format!("is slow because of its {cause}, and refuses requests"),
+        (Some(cause), _) => format!("is slow because of its {cause}"),
+        (None, Some(true)) => "refuses requests".to_owned(),
+        (None, _) => return None,
+    };
+    Some(format!("Member {} {problem}: see slow-members.md in the manual.", row.label()))
 }
 
 fn plural(count: u64, name: &str) -> String {

@@ -37,6 +37,7 @@ impl ClusterView {
         let newest = members.iter().filter_map(|row| row.raft_index).reduce(f64::max);
         for row in &mut members {
             row.behind = newest.zip(row.applied_index).map(|(newest, applied)| (newest - applied).max(0.0));
+            row.slow = later.slow_cause(&row.id);
         }
         let mut counts: BTreeMap<&str, f64> = BTreeMap::new();
         let mut sampled = 0.0;
@@ -221,6 +222,8 @@ impl MemberRow {
             "quotaBytes": count(self.quota_bytes),
             "noSpace": self.no_space,
             "diskFull": self.disk_full,
+            "slow": self.slow,
+            "unavailable": self.unavailable,
         })
     }
 }
@@ -268,6 +271,7 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
     row.no_space = is_set("ringd_alarm_nospace");
     row.memory_full = is_set("ringd_memory_full");
     row.disk_full = is_set("ringd_disk_full");
+    row.unavailable = is_set("ringd_unavailable");
     row.snapshot_saved_at = now.get("ringd_snapshot_time_seconds");
 
     let Some(before) = before else { return row };
