@@ -1,18 +1,6 @@
 //! Freezes the file system of a server, as snapshots of LVM and of cloud disks do.
 
-use std::path::Path;
-
-use ringd_testkit::disk::{run, text};
 use ringd_testkit::{Instance, LoopDisk, wait_until};
-
-/// A frozen file system, which thaws when this value is dropped.
-struct Frozen<'a>(&'a Path);
-
-impl Drop for Frozen<'_> {
-    fn drop(&mut self) {
-        let _ = run("fsfreeze", &["--unfreeze", text(self.0)]);
-    }
-}
 
 /// Checks that only writes wait, and that they continue afterwards.
 pub fn check_frozen(disk: &LoopDisk) {
@@ -22,8 +10,7 @@ pub fn check_frozen(disk: &LoopDisk) {
     let pending = || instance.metric("etcd_server_proposals_pending");
 
     std::thread::scope(|scope| {
-        let frozen = Frozen(&disk.mount);
-        run("fsfreeze", &["--freeze", text(frozen.0)]).expect("a freeze");
+        let _frozen = disk.freeze();
         let write = scope.spawn(|| instance.request("PUT", "/v2/keys/b", "value=1"));
         wait_until("the write to wait", || pending() > 0.0 || write.is_finished());
 

@@ -41,7 +41,7 @@ pub use fuse::FuseDisk;
 pub use http::{Client, HttpResponse, connect_from, form_head};
 pub use instance::Instance;
 pub use links::Links;
-pub use loop_disk::LoopDisk;
+pub use loop_disk::{Frozen, LoopDisk};
 pub use output::{metric, snapshot_indexes, snapshots_beyond, without_ring_advice};
 pub use ports::free_port;
 pub use programs::{build_program, etcd_program, installed_path, program_in_path, ringd_program};

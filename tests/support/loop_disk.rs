@@ -36,11 +36,27 @@ impl LoopDisk {
         run("mount", &[&disk.device, text(&disk.mount)]).expect("the kernel supports the file system");
         disk
     }
+
+    /// Makes all writes wait. Drop the result before the servers on this disk, which can't exit until then.
+    #[must_use]
+    pub fn freeze(&self) -> Frozen {
+        run("fsfreeze", &["--freeze", text(&self.mount)]).expect("a freeze");
+        Frozen(self.mount.clone())
+    }
 }
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         unmount(&self.mount);
         let _ = run("losetup", &["--detach", &self.device]);
+    }
+}
+
+/// A frozen file system, which thaws when this value is dropped.
+pub struct Frozen(PathBuf);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = run("fsfreeze", &["--unfreeze", text(&self.0)]);
     }
 }
