@@ -34,6 +34,7 @@ pub mod cluster {
     mod planted;
     mod rejoin;
     mod rounds;
+    mod slow_member;
     mod startup;
 }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::transport::repeat;
 use ringd_testkit::{HttpResponse, Instance, Server, build_program, free_port, wait_until, without_settings};
 use serde_json::json;
@@ -119,6 +120,22 @@ fn a_failed_member_is_named() {
     browser.wait_for_text("3 members, tolerates no failure");
     open_all_views(&mut browser, &url);
     browser.assert_clean(&cluster.nodes[0].server_url());
+}
+
+#[test]
+fn a_member_with_a_frozen_disk_names_itself_and_the_cause() {
+    const NAME: &str = r#"<b>"a"} 1"#;
+    let mut browser = Browser::start();
+    let mut cluster = Cluster::new(3, &[]).with_elections().on_loop_disks();
+    NAME.clone_into(&mut cluster.nodes[0].name);
+    let cluster = cluster.started();
+
+    let _frozen = cluster.nodes[0].freeze();
+    cluster.grpc(1).put("key", "missed");
+    cluster.wait_for_log(0, "this member refuses requests");
+
+    browser.open(&console_url(&cluster.nodes[0]));
+    browser.wait_for_text(&format!("Member {NAME} is slow because of its disk, and refuses requests"));
 }
 
 #[test]

@@ -25,8 +25,8 @@ fn gateway(port: u16, endpoints: &str) -> Server {
 }
 
 /// Starts members that receive the messages of other members through relays. Returns the relay of each member, too.
-fn start_with_relays(members: usize) -> (Cluster, Vec<Server>) {
-    let mut cluster = Cluster::new(members, &[]).with_elections();
+fn start_with_relays(cluster: Cluster) -> (Cluster, Vec<Server>) {
+    let mut cluster = cluster.with_elections();
     let add_relay = |node: &mut ClusterNode| {
         let listen = node.listen_peer.insert(format!("http://127.0.0.1:{}", free_port())).clone();
         gateway(node.peer_port, &listen)
@@ -97,9 +97,9 @@ fn health(address: &str, path: &str) -> u16 {
 }
 
 /// Connects all kinds of clients to one of three members, lets `fail` disable that member or its relay, and expects that they
-/// continue.
-fn clients_leave_a_member(fail: impl FnOnce(&ClusterNode, &Server)) {
-    let (cluster, relays) = start_with_relays(3);
+/// continue. The result of `fail` is kept until then.
+fn clients_leave_a_member<T>(cluster: Cluster, fail: impl FnOnce(&ClusterNode, &Server) -> T) {
+    let (cluster, relays) = start_with_relays(cluster);
     let (scratch, mut members) = (&cluster.scratch, cluster.nodes.iter().zip(&relays).collect::<Vec<_>>());
     let (index, revision) = write(members[0].0, "before");
 
@@ -134,7 +134,7 @@ fn clients_leave_a_member(fail: impl FnOnce(&ClusterNode, &Server)) {
     ];
     watchers.iter().for_each(|watcher| watcher.wait_for("before"));
 
-    fail(members[0].0, members[0].1);
+    let _fault = fail(members[0].0, members[0].1);
     write(members[1].0, "after");
     watchers.iter().for_each(|watcher| watcher.wait_for("after"));
     watch.find_response(|response| response.events.iter().flat_map(|event| &event.kv).any(|kv| kv.value == b"after"));
@@ -162,7 +162,7 @@ fn clients_leave_a_member(fail: impl FnOnce(&ClusterNode, &Server)) {
 
 #[test]
 fn clients_and_proxies_leave_an_isolated_member() {
-    clients_leave_a_member(|member, relay| {
+    clients_leave_a_member(Cluster::new(3, &[]), |member, relay| {
         relay.signal(SIGKILL);
         wait_until("the loss of the leader", || member.request("GET", "/health", "").text().contains("NO LEADER"));
     });
@@ -170,7 +170,14 @@ fn clients_and_proxies_leave_an_isolated_member() {
 
 #[test]
 fn clients_and_proxies_leave_a_paused_member() {
-    clients_leave_a_member(|member, _| member.server.as_ref().expect("the member runs").signal(SIGSTOP));
+    clients_leave_a_member(Cluster::new(3, &[]), |member, _| {
+        member.server.as_ref().expect("the member runs").signal(SIGSTOP);
+    });
+}
+
+#[test]
+fn clients_and_proxies_leave_a_member_with_a_frozen_disk() {
+    clients_leave_a_member(Cluster::new(3, &[]).on_loop_disks(), |member, _| member.freeze());
 }
 
 #[test]

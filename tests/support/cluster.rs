@@ -13,8 +13,8 @@ use crate::grpc::GrpcClient;
 use crate::net::TestNetwork;
 use crate::output::log_end;
 use crate::{
-    Client, HttpResponse, Instance, PATIENCE, Server, metric, ringd_program, scratch, scratch_on_disk, wait_for,
-    wait_until,
+    Client, Frozen, HttpResponse, Instance, LoopDisk, PATIENCE, Server, metric, ringd_program, scratch,
+    scratch_on_disk, wait_for, wait_until,
 };
 
 /// [`Cluster::try_request`] gives up after this time, because the member may be paused.
@@ -35,8 +35,18 @@ pub struct ClusterNode {
     /// [`Cluster::with_network`].
     pub prelude: String,
     pub server: Option<Server>,
+    /// Follows `server`, which must be dropped first.
+    disk: Option<LoopDisk>,
     /// The log of the last process that has ended.
     ended_log: String,
+}
+
+impl ClusterNode {
+    /// Stalls the disk until the result is dropped.
+    #[must_use]
+    pub fn freeze(&self) -> Frozen {
+        self.disk.as_ref().expect("a cluster on loop disks").freeze()
+    }
 }
 
 impl Deref for ClusterNode {
@@ -102,6 +112,14 @@ impl Cluster {
         self.with_new_nodes(members)
     }
 
+    /// Gives each member a file system of its own, for [`ClusterNode::freeze`]. Needs root.
+    pub fn on_loop_disks(mut self) -> Self {
+        for node in &mut self.nodes {
+            node.data_dir = node.disk.insert(LoopDisk::new(512 << 20)).mount.join("data");
+        }
+        self
+    }
+
     fn with_new_nodes(mut self, members: usize) -> Self {
         assert!(self.running().is_empty(), "the cluster has been started");
         self.nodes.clear();
@@ -116,8 +134,8 @@ impl Cluster {
         let member = self.nodes.len();
         let name = format!("m{member}");
         let instance = Instance::on_host(&name, &self.scratch.path().join(&name), self.net.address(member));
-        let (prelude, server, ended_log) = Default::default();
-        self.nodes.push(ClusterNode { instance, program: ringd_program(), prelude, server, ended_log });
+        let (prelude, server, disk, ended_log) = Default::default();
+        self.nodes.push(ClusterNode { instance, program: ringd_program(), prelude, server, disk, ended_log });
         member
     }
 
