@@ -72,6 +72,7 @@ mod soak_parts {
     mod etcd;
     mod kubernetes {
         mod archive;
+        mod dead_disk;
         mod failover;
         mod recording;
         mod replacement;
