@@ -2,7 +2,7 @@
 //! or out of order.
 //!
 //! A member is healthy if it belongs to a connected majority without faults of its own. Any other member may crash, pause, stop or be
-//! cut off, and single messages may be lost. Nothing is promised while a leader is sick but still heard.
+//! cut off, and single messages may be lost. `sickness` has the promises for a leader that is sick but still heard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,7 +159,9 @@ impl Simulation {
         };
         // Requests expire at the tick after their timeout.
         let is_healthy = healthy_ticks[at] > node.config().request_timeout_ticks + 1;
-        if is_healthy && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty()) {
+        if is_healthy
+            && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty() || node.is_unavailable())
+        {
             self.fail(FailureClass::Liveness, format!("a request fails at host {host}, which is healthy"));
         }
         self.fail_on_error(verdict);

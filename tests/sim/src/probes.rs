@@ -11,14 +11,25 @@ use ringd_core::raft::delays::report::Report;
 
 use crate::events::{HostId, Incarnation, Nanos};
 use crate::rng::Rng;
+use crate::sickness::Symptom;
 use crate::simulation::{Simulation, TICK};
 
 type Process = (HostId, Incarnation);
 
 enum Step {
-    Send { planned: Nanos },
-    Arrive { from: Process, sent: Nanos },
-    Return { from: HostId, sent: Nanos, report: Option<Box<Report>> },
+    Send {
+        planned: Nanos,
+    },
+    /// Without `sent`, other data arrives, whose progress the receiver reports.
+    Arrive {
+        from: Process,
+        sent: Option<Nanos>,
+    },
+    Return {
+        from: HostId,
+        sent: Option<Nanos>,
+        report: Option<Box<Report>>,
+    },
 }
 
 /// Probes have their own queue and random numbers, so that they change a run only through the members' decisions.
@@ -75,10 +86,9 @@ impl Simulation {
             }
             Step::Return { from, sent, report } => {
                 let member = self.hosts[usize::from(from)].id;
-                self.give_measurement(
-                    host,
-                    Input::ProbeAnswered { member, round_trip: Duration::from_nanos(at - sent) },
-                );
+                if let Some(round_trip) = sent.map(|sent| Duration::from_nanos(at - sent)) {
+                    self.give_measurement(host, Input::ProbeAnswered { member, round_trip });
+                }
                 if let Some(report) = report {
                     self.give_measurement(host, Input::PeerReport { member, report });
                 }
@@ -91,7 +101,11 @@ impl Simulation {
             if let Some(drained_at) = self.network.drained_at(from.0, to) {
                 let at = drained_at.max(self.now + self.probe_latency(from.0, to));
                 let receiver = (to, self.hosts[usize::from(to)].incarnation);
-                self.probes.plan(at, receiver, Step::Arrive { from, sent: self.now });
+                self.probes.plan(at, receiver, Step::Arrive { from, sent: Some(self.now) });
+
+                if matches!(self.symptom_of(from.0).or(self.symptom_of(to)), Some(Symptom::Bandwidth(_))) {
+                    self.probes.plan(self.now, receiver, Step::Arrive { from, sent: None });
+                }
             }
         }
     }

@@ -287,6 +287,10 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
+            Notice::MemberSlow(delay) => {
+                self.sickness.named.insert((host, delay.member, delay.likely_cause().name()));
+            }
+            Notice::TransferringLeadership { .. } => self.sickness.handovers += 1,
             Notice::NotLeading => self.host_faults[at].crash_after = Some((0, false)),
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { .. } => {

@@ -5,11 +5,16 @@
 //! 1. With one sick member, no request fails at the others, and after 5 s none takes more than four times the healthy time.
 //! 2. No lease ends that a client of a healthy member renews.
 //! 3. There are no more elections than [`Pattern::elections_max`].
+//! 4. The others name the sick member with the right cause, and name nobody else.
+//! 5. A member with a dead disk refuses requests. `failover.rs` checks that no healthy member does.
 
 mod load;
 mod symptom;
 
+use std::collections::BTreeSet;
+
 use ringd_core::input::Input;
+use ringd_storage::ids::MemberId;
 pub use symptom::Symptom;
 
 use crate::config::{FIRST_TAKEOVER_SEED, RunConfig};
@@ -29,6 +34,7 @@ const HEALTHY_TIME: Nanos = 3 * SECOND;
 /// Long enough for a second handover, if the members flap.
 const SICK_TIME: Nanos = 20 * SECOND;
 const REACTION_TIME: Nanos = 5 * SECOND;
+const REFUSAL_TIME: Nanos = 3 * SECOND;
 const SLOWDOWN_MAX: u64 = 4;
 
 /// Who has the symptom.
@@ -43,6 +49,8 @@ pub enum Pattern {
     Noise,
     /// A follower, to which the operator then moves the leadership.
     ChosenLeader,
+    /// The leader, with `--ringd-slow-leader-handover=false`.
+    KeptLeader,
     /// The etcd that leads in a trial, until the operator moves the leadership to ringd. `true` if there is a second etcd.
     Etcd(bool),
 }
@@ -50,7 +58,7 @@ pub enum Pattern {
 impl Pattern {
     const fn elections_max(self) -> u64 {
         match self {
-            Self::Follower | Self::All | Self::Noise => 0,
+            Self::Follower | Self::All | Self::Noise | Self::KeptLeader => 0,
             // Until another member has tried, overload looks like a sick leader.
             Self::Overload | Self::ChosenLeader | Self::Etcd(false) => 1,
             Self::Leader | Self::Etcd(true) => 2,
@@ -66,7 +74,7 @@ pub struct Case {
 
 impl Case {
     pub(crate) fn draw(seed: u64) -> Option<Self> {
-        use Pattern::{All, ChosenLeader, Etcd, Follower, Leader, Noise, Overload};
+        use Pattern::{All, ChosenLeader, Etcd, Follower, KeptLeader, Leader, Noise, Overload};
         if seed % FIRST_TAKEOVER_SEED < FIRST_SEED || seed % 3 != 2 {
             return None;
         }
@@ -75,7 +83,7 @@ impl Case {
         let pattern = if seed >= FIRST_TAKEOVER_SEED {
             Etcd(rng.chance(500_000))
         } else {
-            *rng.pick(&[Leader, Leader, Leader, Leader, Follower, All, Overload, Noise, ChosenLeader])
+            *rng.pick(&[Leader, Leader, Leader, Leader, Follower, All, Overload, Noise, ChosenLeader, KeptLeader])
         };
 
         let delay = Symptom::Delay(rng.range(40 * MILLI, 150 * MILLI));
@@ -85,7 +93,7 @@ impl Case {
         let narrow = Symptom::Bandwidth(load::BYTES_PER_SECOND * rng.range(20, 80) / 100);
         let (dead, file_jobs) = (Symptom::Syncs(SICK_TIME), Symptom::FileJobs(rng.range(8 * SECOND, SICK_TIME)));
         let symptom = match pattern {
-            Leader | Follower => *rng.pick(&[delay, pauses, syncs, loss, narrow, dead, file_jobs]),
+            Leader | Follower | KeptLeader => *rng.pick(&[delay, pauses, syncs, loss, narrow, dead, file_jobs]),
             // Narrow links are only full at the leader.
             Overload => *rng.pick(&[delay, pauses, syncs, narrow]),
             All | Noise | ChosenLeader => *rng.pick(&[delay, pauses, syncs]),
@@ -118,6 +126,9 @@ impl Case {
 pub(crate) struct Sickness {
     pub(crate) case: Option<Case>,
     pub(crate) illness: Option<Illness>,
+    /// Which host has named which member as slow, and for which cause.
+    pub(crate) named: BTreeSet<(HostId, MemberId, &'static str)>,
+    pub(crate) handovers: u64,
     load: Load,
 }
 
@@ -144,7 +155,12 @@ impl Simulation {
         let first_term = self.highest_term();
         let felt_at = self.run_symptom(case, sick)?;
 
-        let (load, elections) = (&self.sickness.load, self.highest_term() - first_term);
+        // raft itself replaces a leader whose heartbeats are stuck behind its appends.
+        let may_starve = matches!(case.symptom, Symptom::Bandwidth(_))
+            && matches!(case.pattern, Pattern::Overload | Pattern::KeptLeader);
+        let elections = if may_starve { self.sickness.handovers } else { self.highest_term() - first_term };
+
+        let load = &self.sickness.load;
         let longest = load.longest_since(felt_at + REACTION_TIME, self.now);
         // etcd drops writes while it hands over.
         let promised_from = if self.config.replaces_etcd { felt_at + REACTION_TIME } else { 0 };
@@ -156,8 +172,22 @@ impl Simulation {
         } else if has_way_out && longest > SLOWDOWN_MAX * healthy {
             Err(format!("a request at a healthy member took {} ms instead of {}", longest / MILLI, healthy / MILLI))
         } else {
-            Ok(())
+            self.check_names(case, sick, &others)
         }
+    }
+
+    /// Check 4.
+    fn check_names(&self, Case { pattern, symptom }: Case, sick: HostId, others: &[HostId]) -> Result<(), String> {
+        let expected = match pattern {
+            Pattern::Leader | Pattern::Follower | Pattern::ChosenLeader | Pattern::KeptLeader => {
+                others.iter().map(|host| (*host, self.hosts[usize::from(sick)].id, symptom.cause().name())).collect()
+            }
+            Pattern::All | Pattern::Noise | Pattern::Etcd(_) => BTreeSet::new(),
+            Pattern::Overload => return Ok(()),
+        };
+
+        let named: BTreeSet<_> = self.sickness.named.iter().filter(|(by, ..)| *by != sick).copied().collect();
+        if named == expected { Ok(()) } else { Err(format!("the hosts name {named:?} instead of {expected:?}")) }
     }
 
     /// Lets the cluster start, and returns the host that falls ill.
@@ -167,6 +197,10 @@ impl Simulation {
         }
 
         self.run_until(SETTLING_TIME);
+        for process in self.hosts.iter_mut().flat_map(|host| &mut host.process) {
+            process.node.set_hands_over_when_slow(pattern != Pattern::KeptLeader);
+        }
+
         let is_follower = matches!(pattern, Pattern::Follower | Pattern::ChosenLeader);
         Some((self.leader()? + u8::from(is_follower)) % self.config.members)
     }
@@ -193,6 +227,11 @@ impl Simulation {
                 }
                 Pattern::Etcd(_) if passed == 0 => self.move_etcd_leader_to(sick, self.serving()[0]),
                 _ => {}
+            }
+
+            let must_refuse = symptom == Symptom::Syncs(SICK_TIME) && pattern != Pattern::KeptLeader;
+            if must_refuse && passed >= REFUSAL_TIME && !self.node(sick).is_some_and(|node| node.is_unavailable()) {
+                return Err("the member with the dead disk accepts requests".to_owned());
             }
 
             // Slow jobs on files do no harm until the spare segments are used up.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ringd_core::raft::delays::Cause;
+
 use crate::events::{HostId, MILLI, Nanos, SECOND};
 use crate::rng::Rng;
 use crate::simulation::Simulation;
@@ -25,6 +27,16 @@ pub enum Symptom {
     Loss(u32),
     /// The process doesn't run for this part of each period.
     Pauses(Nanos),
+}
+
+impl Symptom {
+    pub(super) const fn cause(self) -> Cause {
+        match self {
+            Self::Syncs(_) | Self::FileJobs(_) => Cause::Disk,
+            Self::Delay(_) | Self::Bandwidth(_) | Self::Loss(_) => Cause::Link,
+            Self::Pauses(_) => Cause::Processor,
+        }
+    }
 }
 
 /// A symptom, and the hosts that have it now.
