@@ -84,6 +84,18 @@ pub(crate) struct Measurements {
     pub can_lead: bool,
 }
 
+impl Measurements {
+    /// The time for storing an entry. Members whose pauses overlap don't see them in their round trips.
+    fn work(&self) -> Duration {
+        self.disk.max(self.processor)
+    }
+}
+
+/// The highest delay that isn't slow beside this one.
+const fn limit_beside(delay: Duration) -> Duration {
+    delay.saturating_mul(FACTOR).saturating_add(MARGIN)
+}
+
 /// The numbers of all members that answer.
 #[derive(Debug, Default)]
 pub(crate) struct Delays {
@@ -95,8 +107,7 @@ impl Delays {
     /// The voter that should replace `leader`, if there is one. Delays up to `accepted` count as healthy.
     pub fn successor(&self, leader: MemberId, accepted: Duration) -> Option<MemberId> {
         let (best, successor) = self.best_except(leader)?;
-        let limit = best.max(accepted).saturating_mul(FACTOR).saturating_add(MARGIN);
-        (self.delay(leader)? > limit).then_some(successor)
+        (self.delay(leader)? > limit_beside(best.max(accepted))).then_some(successor)
     }
 
     /// Whether a member would have to hand over if it led.
@@ -111,7 +122,7 @@ impl Delays {
 
     /// `None` if the member reaches no quorum.
     pub fn delay(&self, member: MemberId) -> Option<Duration> {
-        Some(self.members.get(&member)?.disk.max(self.time_for_quorum(member, |other| other.disk)?))
+        Some(self.members.get(&member)?.work().max(self.time_for_quorum(member, Measurements::work)?))
     }
 
     /// `None` if the member reports nothing.
