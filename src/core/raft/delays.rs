@@ -45,7 +45,7 @@ pub struct MemberDelay {
     pub member: MemberId,
     /// How long entries wait for their sync, or for room in the log.
     pub disk: Duration,
-    /// The round trip to a quorum.
+    /// The round trip to a quorum, or to a fast leader if that takes much longer.
     pub link: Duration,
     /// How late the event loop runs.
     pub processor: Duration,
@@ -99,6 +99,7 @@ const fn limit_beside(delay: Duration) -> Duration {
 /// The numbers of all members that answer.
 #[derive(Debug, Default)]
 pub(crate) struct Delays {
+    pub leader: MemberId,
     pub voters: Vec<MemberId>,
     pub members: BTreeMap<MemberId, Measurements>,
 }
@@ -110,9 +111,15 @@ impl Delays {
         (self.delay(leader)? > limit_beside(best.max(accepted))).then_some(successor)
     }
 
-    /// Whether a member would have to hand over if it led.
+    /// Whether a member would have to hand over if it led, or gets its entries much later than the quorum.
     pub fn is_slow(&self, member: MemberId) -> bool {
-        self.successor(member, Duration::ZERO).is_some()
+        self.successor(member, Duration::ZERO).is_some() || self.slow_link_to_leader(member).is_some()
+    }
+
+    /// A follower's narrow link is only full towards the leader.
+    fn slow_link_to_leader(&self, member: MemberId) -> Option<Duration> {
+        let limit = limit_beside(self.delay(self.leader)?);
+        self.round_trip(member, self.leader).filter(|round_trip| *round_trip > limit)
     }
 
     pub fn best_except(&self, member: MemberId) -> Option<(Duration, MemberId)> {
@@ -129,7 +136,8 @@ impl Delays {
     pub fn by_cause(&self, member: MemberId) -> Option<MemberDelay> {
         let &Measurements { disk, processor, .. } =
             self.members.get(&member).filter(|own| own.round_trips.is_some())?;
-        let link = self.time_for_quorum(member, |_| Duration::ZERO).unwrap_or_default();
+        let link =
+            self.time_for_quorum(member, |_| Duration::ZERO).max(self.slow_link_to_leader(member)).unwrap_or_default();
         Some(MemberDelay { member, disk, link, processor, slow: None })
     }
 
@@ -171,7 +179,7 @@ mod tests {
             round_trips: Some((0..3).map(|to| (IDS[to], Duration::from_millis(links[at] + links[to]))).collect()),
             can_lead: true,
         };
-        Delays { voters: IDS.to_vec(), members: (0..3).map(|at| (IDS[at], measurements(at))).collect() }
+        Delays { leader: IDS[0], voters: IDS.to_vec(), members: (0..3).map(|at| (IDS[at], measurements(at))).collect() }
     }
 
     fn successor(delays: &Delays) -> Option<u64> {

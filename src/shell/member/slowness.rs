@@ -20,7 +20,7 @@ pub(super) fn log_slow(node: &Node, delay: &MemberDelay) {
     let (member, cause) = (describe(node, delay.member), delay.likely_cause());
     let symptom = match cause {
         Cause::Disk => "its entries become durable after",
-        Cause::Link => "its round trip to a quorum takes",
+        Cause::Link => "its round trips take",
         Cause::Processor => "its event loop is late by",
     };
     let (name, ms) = (cause.name(), delay.of(cause).as_millis());

@@ -237,7 +237,7 @@ impl Meter {
 
         let mut members: BTreeMap<_, _> = reported.chain(estimated).chain([(replica.id(), self.own())]).collect();
         members.iter_mut().for_each(|(member, known)| known.can_lead &= !replica.needs_snapshot(*member));
-        Delays { voters: replica.voters().collect(), members }
+        Delays { leader: replica.leader(), voters: replica.voters().collect(), members }
     }
 
     fn update_verdicts(&mut self, period: Duration, notices: &mut Vec<Notice>) {
