@@ -57,14 +57,17 @@ impl Node {
 
     fn is_current_voter(&self) -> bool {
         let has_state = self.start.is_published() && !self.is_blocked() && self.stage() != Stage::Differs;
-        has_state && !self.availability.is_behind() && self.is_voter(self.shared.config.id)
+        has_state && !self.is_unavailable() && self.is_voter(self.shared.config.id)
     }
 
     fn serves_with_quorum(&self) -> bool {
         let meter = &self.handover.meter;
-        // A leader stays in office while the disks of all its followers hang.
-        let delay = meter.delays().delay(self.shared.config.id);
-        let can_commit = delay.is_some_and(|delay| delay < meter.timing.patience() / 2);
-        can_commit && self.is_current_voter() && self.shared.replica.has_leader_contact()
+        let (delays, own) = (meter.delays(), self.shared.config.id);
+
+        // A leader stays in office while its links are full, or the disks of all its followers hang.
+        let to_leader = delays.round_trip(own, self.leader()).unwrap_or_default();
+        let can_commit = delays.delay(own).is_some_and(|delay| delay.max(to_leader) < meter.timing.stall());
+        let is_current = self.is_current_voter() && !self.availability.is_behind();
+        can_commit && is_current && self.shared.replica.has_leader_contact()
     }
 }
