@@ -13,6 +13,8 @@ const EXPIRE_BATCH: usize = 1000;
 /// Maximum number of heartbeat intervals for which leases and TTLs advance per tick. If a tick is later, the process was paused
 /// or overloaded, and clients couldn't renew their leases either.
 const INTERVALS_PER_TICK_MAX: u32 = 3;
+/// A new leader waits this long for the renewals that were lost with its predecessor, and that the members now repeat.
+const REPETITION_TICKS: u64 = 5;
 
 pub(super) struct Expiry {
     /// The last proposal, until an entry that expires keys is applied.
@@ -21,6 +23,8 @@ pub(super) struct Expiry {
     has_ticked: bool,
     /// Whether an entry has expired keys since that search, so that the next batch can follow.
     has_next_batch: bool,
+    /// The first tick at which this leader may expire anything.
+    first_tick: u64,
     /// See [`Input::TickDelayed`](crate::input::Input::TickDelayed).
     pub(super) tick_delay: Duration,
     /// See [`Input::DiskSpace`](crate::input::Input::DiskSpace).
@@ -33,20 +37,28 @@ impl Expiry {
             proposal: None,
             has_ticked: false,
             has_next_batch: false,
+            first_tick: 0,
             tick_delay: Duration::ZERO,
             has_disk_space: true,
         }
     }
 
-    /// Advances the clocks that measure leases and TTLs. Returns the part of the tick's delay that counts.
-    pub(super) fn tick(&mut self, shared: &mut Shared) -> Duration {
+    /// Advances the clocks that measure leases and TTLs. Nothing expires until `lag` after its end, because a timely renewal may need that
+    /// long. Returns the part of the tick's delay that counts.
+    pub(super) fn tick(&mut self, shared: &mut Shared, lag: Duration) -> Duration {
         let interval = shared.config.heartbeat;
-        let passed = interval + std::mem::take(&mut self.tick_delay);
         let tick_max = interval * INTERVALS_PER_TICK_MAX;
-        shared.machine.mvcc.tick_leases(passed, tick_max);
-        shared.machine.store.tick(passed, tick_max);
+        let passed = tick_max.min(interval + std::mem::take(&mut self.tick_delay));
+
+        // Both key spaces add their second argument to each deadline.
+        shared.machine.mvcc.tick_leases(passed, tick_max + lag);
+        shared.machine.store.tick(passed, tick_max + lag);
         self.has_ticked = true;
-        passed.min(tick_max) - interval
+
+        if !shared.replica.is_leader() && !shared.is_only_voter() {
+            self.first_tick = shared.tick + REPETITION_TICKS;
+        }
+        passed - interval
     }
 
     /// Whether a tick has passed since the last call.
@@ -56,7 +68,8 @@ impl Expiry {
 
     /// Whether this member may decide that keys and leases have expired.
     pub(super) fn is_permitted(&self, shared: &Shared, stage: Stage) -> bool {
-        self.has_disk_space && shared.replica.is_leader() && shared.may_propose() && stage != Stage::Differs
+        let is_settled = shared.replica.is_leader() && shared.tick >= self.first_tick;
+        self.has_disk_space && is_settled && shared.may_propose() && stage != Stage::Differs
     }
 
     /// Reports that an entry has expired keys.

@@ -1,9 +1,12 @@
 //! Connects the node with the measurement of delays (`raft/delays.rs`).
 
+use std::time::Duration;
+
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
 use super::Node;
+use super::shared::Shared;
 use crate::etcd::trial::{Program, Stage};
 use crate::raft::delays::MemberDelay;
 use crate::raft::delays::report::Report;
@@ -53,6 +56,24 @@ impl Node {
 
         self.handover.meter.observed.can_lead =
             self.is_current_voter() && self.shared.replica.may_campaign() && !self.takeover.is_disk_full;
+    }
+
+    /// For how long a renewal may have been on its way into this leader's state: on a link, for the disk, or in a queue.
+    pub(super) fn renewal_lag(&self) -> Duration {
+        let Shared { config, replica, tick, .. } = &self.shared;
+        if !replica.is_leader() {
+            return Duration::ZERO;
+        }
+
+        // In a trial, the renewals of other members wait like reads.
+        let arrivals = [replica.oldest_in_intake(), self.leases.renewals.oldest(), self.reads.oldest()];
+        let queued = config.duration(arrivals.into_iter().flatten().min().map_or(0, |oldest| tick - oldest));
+
+        let meter = &self.handover.meter;
+        let delays = meter.delays();
+        let round_trips = delays.members.keys().filter_map(|member| delays.round_trip(config.id, *member));
+        let slowest = round_trips.chain(delays.delay(config.id)).max().unwrap_or_default();
+        queued.max(meter.disk_wait()) + slowest.min(meter.timing.request_timeout)
     }
 
     fn is_current_voter(&self) -> bool {

@@ -299,7 +299,8 @@ impl Node {
         self.shared.replica.tick();
         self.expire_writes();
         self.tick_health();
-        self.handover.tick_delay = self.expiry.tick(&mut self.shared);
+        let lag = self.renewal_lag();
+        self.handover.tick_delay = self.expiry.tick(&mut self.shared, lag);
         if !self.is_in_trial() {
             self.propose_lease_changes();
             self.reconfig.promote(&mut self.shared.replica, &self.shared.machine.members);

@@ -58,6 +58,13 @@ impl<T> Reads<T> {
         self.waiting.len()
     }
 
+    /// The tick at which the oldest unanswered read has arrived.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
+        let in_round = self.round.iter().flat_map(|round| &round.reads);
+        confirmed.chain(in_round).chain(&self.waiting).next().map(|(_, tick)| *tick)
+    }
+
     /// Whether reads are waiting and no round is in progress.
     pub fn wait_for_a_round(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()

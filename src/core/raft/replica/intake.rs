@@ -34,7 +34,8 @@ impl LogRoom {
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    waiting: VecDeque<PeerMessage>,
+    /// Each with the tick of its arrival.
+    waiting: VecDeque<(PeerMessage, u64)>,
     /// The sum of [`room_for`] in `waiting`.
     bytes: u64,
     /// `None` if the node has no log manager.
@@ -51,12 +52,12 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    fn push(&mut self, message: PeerMessage) {
+    fn push(&mut self, message: PeerMessage, tick: u64) {
         if self.bytes + (self.waiting.len() * size_of::<PeerMessage>()) as u64 >= WAITING_BYTES_MAX {
             return self.discard(&message);
         }
         self.bytes += room_for(&message);
-        self.waiting.push_back(message);
+        self.waiting.push_back((message, tick));
     }
 
     fn discard(&mut self, message: &PeerMessage) {
@@ -72,7 +73,7 @@ impl Replica {
         match Stamp::of(&message).zip(Reply::of(&message)) {
             Some(reply) if message.from == self.raw.raft.leader_id => self.intake.replies.push(reply),
             Some(_) => {}
-            None => self.intake.push(message),
+            None => self.intake.push(message, self.ticks),
         }
     }
 
@@ -84,20 +85,20 @@ impl Replica {
             return self.outbox.push(message);
         }
 
-        let skips_queue = has_room && self.intake.waiting.iter().all(|earlier| earlier.from != own);
+        let skips_queue = has_room && self.intake.waiting.iter().all(|(earlier, _)| earlier.from != own);
         if !(skips_queue && self.process_proposals(&mut message, &mut { LogRoom::UNLIMITED })) {
-            self.intake.push(message);
+            self.intake.push(message, self.ticks);
         }
     }
 
     /// Processes the waiting messages, as far as that is possible now.
     pub(crate) fn advance_intake(&mut self) {
         let mut room = self.intake.room.unwrap_or(LogRoom::UNLIMITED);
-        while let Some(mut message) = self.intake.waiting.pop_front() {
+        while let Some((mut message, tick)) = self.intake.waiting.pop_front() {
             self.intake.bytes -= room_for(&message);
             if !self.process_proposals(&mut message, &mut room) {
                 self.intake.bytes += room_for(&message);
-                self.intake.waiting.push_front(message);
+                self.intake.waiting.push_front((message, tick));
                 break;
             }
         }
@@ -218,8 +219,13 @@ impl Replica {
 
     /// The size of the next proposal, if the space of this turn was too small for it.
     pub(crate) fn awaited_room(&self) -> Option<u64> {
-        let bytes = room_for_entry(self.intake.waiting.front()?.entries.first()?);
+        let bytes = room_for_entry(self.intake.waiting.front()?.0.entries.first()?);
         (bytes > self.intake.room?.free).then_some(bytes)
+    }
+
+    /// The tick at which the oldest waiting proposal has arrived.
+    pub(crate) fn oldest_in_intake(&self) -> Option<u64> {
+        self.intake.waiting.front().map(|(_, tick)| *tick)
     }
 
     /// The space in the log that the waiting proposals need.
