@@ -10,3 +10,4 @@ mod detections;
 mod mutations;
 mod scenarios;
 mod seeds;
+mod sickness;
