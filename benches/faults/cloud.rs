@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringd_messages::v3::{Method, RangeRequest, RangeResponse, StatusResponse};
 use ringd_testkit::bench::cluster::MEMBERS;
+use ringd_testkit::bench::control_group::ControlGroup;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::TestDisk;
 use ringd_testkit::v3::{FailoverClient, range_request};
@@ -20,7 +21,8 @@ pub struct Cloud {
     /// The first field, so that the processes end before their disks.
     pub cluster: Cluster,
     pub links: Links,
-    _disks: [TestDisk; MEMBERS],
+    pub disks: [TestDisk; MEMBERS],
+    limit: Option<ControlGroup>,
 }
 
 impl Cloud {
@@ -36,10 +38,21 @@ impl Cloud {
             cluster.spawn(member, &initial, &[]);
         }
 
-        let cloud = Self { cluster, links, _disks: disks };
+        let cloud = Self { cluster, links, disks, limit: None };
         (0..MEMBERS).for_each(|member| cloud.wait_until_served(member));
         std::thread::sleep(SETTLING_TIME);
         cloud
+    }
+
+    pub fn limit_processor(&mut self, member: usize, percent: u32) {
+        let group = self.limit.insert(ControlGroup::with_processor(percent).expect("a control group"));
+        std::fs::write(group.processes(), self.cluster.server(member).pid().to_string()).expect("a running member");
+    }
+
+    /// Ends the faults of links and disks.
+    pub fn heal(&self) {
+        self.links.heal();
+        self.disks.iter().for_each(|disk| disk.set_latency(DISK_SPEED.latency));
     }
 
     pub fn wait_until_served(&self, member: usize) {

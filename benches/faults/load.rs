@@ -46,6 +46,7 @@ pub struct Client<'a> {
     input: Vec<u8>,
     prefix: String,
     leases: &'a [i64],
+    value_bytes: usize,
     watch_stream: u32,
     /// The requests without an outcome, by their streams.
     pending: BTreeMap<u32, Request>,
@@ -54,7 +55,7 @@ pub struct Client<'a> {
 
 impl<'a> Client<'a> {
     /// Connects, and watches the keys below `prefix`, which only this client may write.
-    pub fn connect(member: SocketAddr, prefix: String, leases: &'a [i64]) -> Result<Self, Error> {
+    pub fn connect(member: SocketAddr, prefix: String, leases: &'a [i64], value_bytes: usize) -> Result<Self, Error> {
         let socket = TcpStream::connect(member)?;
         socket.set_nodelay(true)?;
         socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
@@ -65,7 +66,7 @@ impl<'a> Client<'a> {
         let watch_stream = start_call(&mut grpc, &WatchRequest { request_union: Some(create) }, false);
 
         let (input, pending, history) = (Vec::new(), BTreeMap::new(), History::new());
-        Ok(Self { socket, grpc, input, prefix, leases, watch_stream, pending, history })
+        Ok(Self { socket, grpc, input, prefix, leases, value_bytes, watch_stream, pending, history })
     }
 
     /// Measures the requests that begin until `stop` is set. The load continues until each of them has an outcome, and until all
@@ -98,7 +99,9 @@ impl<'a> Client<'a> {
     fn begin(&mut self, kind: Kind, number: usize, planned: Instant, is_measured: bool) {
         let (key, lease) = (format!("{}/{number}", self.prefix), self.leases[number % LEASES]);
         let stream = match kind {
-            Kind::Write => start_call(&mut self.grpc, &put_request(&key, &"v".repeat(1024 * (1 + number % 4))), true),
+            Kind::Write => {
+                start_call(&mut self.grpc, &put_request(&key, &"v".repeat(self.value_bytes * (1 + number % 4))), true)
+            }
             Kind::Read => start_call(&mut self.grpc, &range_request(&key, ""), true),
             Kind::Renewal => start_call(&mut self.grpc, &LeaseKeepAliveRequest { id: lease }, true),
         };

@@ -1,6 +1,6 @@
 //! Measures what the clients of two members notice of a fault of the third, on simulated cloud disks and links. Compares ringd and etcd.
 //!
-//! `cargo bench --bench faults` needs root, takes about six minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
+//! `cargo bench --bench faults` needs root, takes about ten minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -12,7 +12,7 @@ mod rows;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
@@ -24,10 +24,11 @@ use history::{History, Kind, Request};
 use measure::Outcome;
 use rows::ROWS;
 
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 11] = [
     "fault",
     "server",
     "write p50 / p99, ms",
+    "write p50 after 5 s, ms",
     "longest pause, ms: writes / reads / renewals / events",
     "goal",
     "slowest success, ms",
@@ -88,11 +89,14 @@ fn figures(outcome: &Outcome, goal: Goal) -> Vec<String> {
     let requests = || outcome.histories.iter().flat_map(History::measured);
 
     // Failed writes count as the slowest, so that failures don't improve a percentile.
-    let mut writes: Vec<_> = requests().filter(|request| request.kind == Kind::Write).map(Request::latency).collect();
-    writes.sort_by_key(|latency| latency.unwrap_or(Duration::MAX));
-    let percentile = |percent: usize| match writes[writes.len() * percent / 100] {
-        None => "failed".to_owned(),
-        latency => number(ms(latency), 1),
+    let percentile = |percent: usize, since: Option<Instant>| {
+        let writes = requests().filter(|request| request.kind == Kind::Write && Some(request.planned) >= since);
+        let mut latencies: Vec<_> = writes.map(Request::latency).collect();
+        latencies.sort_by_key(|latency| latency.unwrap_or(Duration::MAX));
+        match latencies[latencies.len() * percent / 100] {
+            None => "failed".to_owned(),
+            latency => number(ms(latency), 1),
+        }
     };
 
     let pause = |kind| outcome.histories.iter().map(|history| history.pause(kind)).max();
@@ -100,7 +104,8 @@ fn figures(outcome: &Outcome, goal: Goal) -> Vec<String> {
     let pauses = [pause(Kind::Write), pause(Kind::Read), pause(Kind::Renewal), of_events];
 
     vec![
-        [50, 99].map(percentile).join(" / "),
+        [50, 99].map(|percent| percentile(percent, None)).join(" / "),
+        percentile(50, Some(outcome.settled)),
         pauses.map(|pause| number(ms(pause), 0)).join(" / "),
         goal.verdict(ms(pauses.into_iter().flatten().max())),
         number(ms(requests().filter_map(Request::latency).max()), 0),

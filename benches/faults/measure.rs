@@ -20,8 +20,12 @@ use crate::rows::Row;
 
 /// The load runs for this time before each fault.
 const LEAD_TIME: Duration = Duration::from_secs(1);
+/// The time in which a cluster should have dealt with a slow member.
+const REACTION_TIME: Duration = Duration::from_secs(5);
 
 pub struct Outcome {
+    /// [`REACTION_TIME`] after the first fault.
+    pub settled: Instant,
     pub histories: Vec<History>,
     pub lost_leases: usize,
     pub elections: u64,
@@ -45,11 +49,12 @@ pub fn run(row: &Row, program: &Path) -> Result<Outcome, Error> {
     // A member that returns can cause another election, so the terms are read first.
     let [one, other] = others(victim);
     let elections = cloud.term(one).max(cloud.term(other)) - first_term;
-    cloud.links.heal();
+    cloud.heal();
 
     let missing_writes = missing_writes(&cloud, others(victim), &histories);
     let lost_leases = lost_leases(&histories, &leases.concat(), granted);
-    Ok(Outcome { histories, lost_leases, elections, missing_writes })
+    let begun = histories[0].measured().map(|request| request.planned).min().expect("a request");
+    Ok(Outcome { settled: begun + LEAD_TIME + REACTION_TIME, histories, lost_leases, elections, missing_writes })
 }
 
 /// Causes the fault once, while each of the other members has a client.
@@ -66,7 +71,8 @@ fn run_round(
         for (member, leases) in others(victim).into_iter().zip(leases) {
             let (address, prefix, busy) =
                 (cloud.cluster.nodes[member].address(), format!("/{round}/{member}"), Arc::clone(&busy));
-            threads.push(scope.spawn(move || Client::connect(address, prefix, leases)?.run(stop, busy)));
+            threads
+                .push(scope.spawn(move || Client::connect(address, prefix, leases, row.value_bytes)?.run(stop, busy)));
         }
         drop(busy);
 

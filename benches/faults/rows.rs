@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringd_testkit::LinkFault;
 use ringd_testkit::bench::table::Goal;
 use rustix::process::Signal;
 
@@ -18,6 +19,8 @@ pub struct Row {
     /// How long the measurement continues after `fault` has returned.
     pub duration: Duration,
     pub round_trip: Duration,
+    /// The values have one to four times this size.
+    pub value_bytes: usize,
     /// ringd's goal for the longest pause.
     pub pause_ms: Goal,
 }
@@ -29,8 +32,11 @@ const HEALTHY: Row = Row {
     rounds: 1,
     duration: Duration::from_secs(10),
     round_trip: Duration::from_millis(1),
+    value_bytes: 1 << 10,
     pause_ms: Goal::None,
 };
+/// Writes 2.3 MB per second.
+const BUSY: Row = Row { name: "healthy-busy", value_bytes: 6000, duration: Duration::from_secs(20), ..HEALTHY };
 
 pub const ROWS: &[Row] = &[
     HEALTHY,
@@ -63,6 +69,28 @@ pub const ROWS: &[Row] = &[
         ..HEALTHY
     },
     Row { name: "follower-killed", fault: kill, hits_leader: false, ..HEALTHY },
+    Row { name: "leader-throttled", fault: |cloud, member| cloud.limit_processor(member, 5), ..HEALTHY },
+    Row {
+        name: "leader-far",
+        fault: |cloud, member| cloud.links.slow_down(member, LinkFault::RoundTrip(Duration::from_millis(200))),
+        ..HEALTHY
+    },
+    Row {
+        name: "leader-lossy",
+        fault: |cloud, member| cloud.links.slow_down(member, LinkFault::LossPercent(10)),
+        ..HEALTHY
+    },
+    Row {
+        name: "leader-narrow",
+        fault: |cloud, member| cloud.links.slow_down(member, LinkFault::BitsPerSecond(4_000_000)),
+        ..HEALTHY
+    },
+    BUSY,
+    Row {
+        name: "leader-slow-disk",
+        fault: |cloud, member| cloud.disks[member].set_latency(Duration::from_millis(400)),
+        ..BUSY
+    },
 ];
 
 fn kill(cloud: &mut Cloud, member: usize) {

@@ -8,8 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-mod memory_group;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -18,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use memory_group::MemoryGroup;
+use ringd_testkit::bench::control_group::ControlGroup;
 use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
 use ringd_testkit::bench::ringbench::{Ringbench, figure};
 use ringd_testkit::bench::servers::{LARGE_QUOTA, Program, Programs, Server};
@@ -125,7 +123,7 @@ struct Failure {
 fn measure(options: &Options) -> Result<String, Error> {
     let limit_bytes = u64::from(options.memory_mib) << 20;
     // If control groups aren't permitted, the benchmark ends before anything is built.
-    drop(MemoryGroup::create(limit_bytes)?);
+    drop(ControlGroup::with_memory(limit_bytes)?);
     let programs = Programs::find(options.core)?;
     let mut servers = Vec::new();
     for (name, program, flag) in
@@ -244,7 +242,7 @@ struct Bench<'a> {
 impl Bench<'_> {
     /// Measures a new server with data of this size.
     fn run(&self, name: &'static str, program: &Program, size: f64) -> Result<Row, Error> {
-        let group = MemoryGroup::create(self.limit_bytes)?;
+        let group = ControlGroup::with_memory(self.limit_bytes)?;
         let dir = tempfile::Builder::new().prefix("small-memory-").tempdir_in(&self.parent)?;
         let mut program = program.clone();
         program.control_group = Some(group.processes());

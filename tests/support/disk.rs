@@ -374,6 +374,11 @@ impl TestDisk {
         disk
     }
 
+    /// Changes the latency of a disk from [`Self::with_speed`].
+    pub fn set_latency(&self, latency: Duration) {
+        lock(&self.image).throttle.as_mut().expect("a disk with a speed").speed.latency = latency;
+    }
+
     /// Tells the kernel whether the loop device has a write cache. The setting outlives the use of the device.
     fn announce_cache(&self, has_cache: bool) {
         let Some(name) = self.device.as_ref().and_then(|device| device.rsplit('/').next()) else { return };

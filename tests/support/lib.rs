@@ -40,7 +40,7 @@ pub use data_dir::{damage_value, flip_bit, last_used_byte, tail_segment, wait_fo
 pub use fuse::FuseDisk;
 pub use http::{Client, HttpResponse, connect_from, form_head};
 pub use instance::Instance;
-pub use links::Links;
+pub use links::{LinkFault, Links};
 pub use loop_disk::{Frozen, LoopDisk};
 pub use output::{metric, snapshot_indexes, snapshots_beyond, without_ring_advice};
 pub use ports::free_port;

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use ringd_storage::mix::splitmix;
 use tun_tap::{Iface, Mode};
 
 use crate::delay::DelayQueue;
@@ -15,6 +16,8 @@ use crate::net::{PEER_DEVICE, TestNetwork};
 
 /// The usual size within the network of a cloud.
 const PACKET_BYTES_MAX: usize = 9000;
+/// A narrow link drops the packets that would wait for longer.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(100);
 const TCP: u8 = 6;
 const SYN: u8 = 0x02;
 
@@ -39,8 +42,48 @@ impl Segment {
     }
 }
 
+/// How the links of one member are slow, in both directions.
+#[derive(Clone, Copy)]
+pub enum LinkFault {
+    RoundTrip(Duration),
+    LossPercent(u64),
+    /// All links of the member share this rate.
+    BitsPerSecond(u32),
+}
+
+struct SlowHost {
+    address: IpAddr,
+    fault: LinkFault,
+    packets: u64,
+    /// When the queues to and from the host are empty.
+    free_at: [Instant; 2],
+}
+
+impl SlowHost {
+    /// The time that the fault adds to a packet. `None` if it is dropped.
+    fn delay(&mut self, Segment { from, to, .. }: Segment, bytes: usize) -> Option<Duration> {
+        let Some(direction) = [to, from].iter().position(|end| end.ip() == self.address) else {
+            return Some(Duration::ZERO);
+        };
+
+        self.packets += 1;
+        match self.fault {
+            LinkFault::RoundTrip(time) => Some(time / 2),
+            LinkFault::LossPercent(percent) => (splitmix(0, self.packets) % 100 >= percent).then_some(Duration::ZERO),
+            LinkFault::BitsPerSecond(rate) => {
+                let (now, free_at) = (Instant::now(), &mut self.free_at[direction]);
+                (*free_at < now + QUEUE_TIME_MAX).then(|| {
+                    *free_at = now.max(*free_at) + Duration::from_secs(8 * bytes as u64) / rate;
+                    *free_at - now
+                })
+            }
+        }
+    }
+}
+
 #[derive(Default)]
 struct Rules {
+    slow: Option<SlowHost>,
     round_trip: Duration,
     isolated: Option<IpAddr>,
     /// The sources and destinations of the connections that may pass. `None` lets all pass.
@@ -94,6 +137,11 @@ impl Links {
         lock(&self.rules).known = Some(BTreeSet::new());
     }
 
+    pub fn slow_down(&self, member: usize, fault: LinkFault) {
+        let (address, free_at) = (self.addresses[member], [Instant::now(); 2]);
+        lock(&self.rules).slow = Some(SlowHost { address, fault, packets: 0, free_at });
+    }
+
     /// Ends all faults.
     pub fn heal(&self) {
         let mut rules = lock(&self.rules);
@@ -125,10 +173,12 @@ fn forward(source: &Iface, devices: &[(IpAddr, Arc<Iface>)], rules: &Mutex<Rules
         let Some(segment) = Segment::parse(&buffer[..length]) else { continue };
         let Some((_, target)) = devices.iter().find(|(address, _)| *address == segment.to.ip()) else { continue };
         let Some(delay) = lock(rules).delay(segment) else { continue };
+        let extra = lock(rules).slow.as_mut().map_or(Some(Duration::ZERO), |slow| slow.delay(segment, length));
+        let Some(extra) = extra else { continue };
 
         let (target, packet) = (Arc::clone(target), buffer[..length].to_vec());
         // The target may have been removed by then.
-        queue.run_at(Instant::now() + delay, move || drop(target.send(&packet)));
+        queue.run_at(Instant::now() + delay + extra, move || drop(target.send(&packet)));
     }
 }
 

@@ -16,7 +16,7 @@ pub struct DiskSpeed {
 }
 
 pub(crate) struct Throttle {
-    speed: DiskSpeed,
+    pub speed: DiskSpeed,
     /// The time at which all earlier transfers have passed the rates.
     free_at: Instant,
     queue: DelayQueue,

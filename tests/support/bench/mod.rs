@@ -1,6 +1,7 @@
 //! The common parts of the benchmark programs: their `main` function, server processes, the load, tables and plots.
 
 pub mod cluster;
+pub mod control_group;
 pub mod plot;
 pub mod ringbench;
 pub mod servers;
