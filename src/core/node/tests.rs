@@ -32,6 +32,7 @@ mod failover;
 mod leadership;
 mod members;
 mod messages;
+mod slowness;
 mod snapshots;
 mod start;
 mod trial;

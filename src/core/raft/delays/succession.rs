@@ -1,7 +1,7 @@
 //! When a slow leader follows [`Delays::successor`](super::Delays::successor). A needless election is worse than a late one:
 //!
 //! 1. The leader must have been slow for two election timeouts, unless its disk stalls.
-//! 2. A pause follows each handover, and doubles with the next one. If the successor is slow at once, the load is the cause, and the
+//! 2. A pause follows each handover, and doubles with the next one. If the successor is slow from the start, the load is the cause, and the
 //!    longest pause begins.
 //! 3. A handover would end the catch-up of a follower, because the next leader begins again with a snapshot of its own. So it then needs
 //!    delays of half an election timeout.
@@ -18,6 +18,8 @@ use super::meter::{Meter, Streak};
 
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A slow successor may be noticed this late, because no member looks faster until the predecessor's queues have drained.
+const PROBATION_PATIENCES: u32 = 10;
 /// Members that share a disk stall together, and their reports need this many probes to show it.
 const CONFIRMING_PROBES: u32 = 3;
 
@@ -26,6 +28,8 @@ const CONFIRMING_PROBES: u32 = 3;
 struct LastHandover {
     term: Term,
     from: MemberId,
+    /// The delay of that member.
+    delay: Duration,
     pause: Duration,
     age: Duration,
 }
@@ -52,10 +56,10 @@ impl Handovers {
     }
 
     /// Begins the pause after a handover. The earlier ones count until the cluster has been calm for long.
-    pub fn record(&mut self, term: Term, from: MemberId) {
+    pub fn record(&mut self, term: Term, from: MemberId, delay: Duration) {
         let recent = self.last.filter(|last| last.age.saturating_sub(last.pause) < PAUSE_MAX);
         let pause = recent.map_or(FIRST_PAUSE, |last| last.pause.saturating_mul(2).min(PAUSE_MAX));
-        self.last = Some(LastHandover { term, from, pause, age: Duration::ZERO });
+        self.last = Some(LastHandover { term, from, delay, pause, age: Duration::ZERO });
     }
 }
 
@@ -67,11 +71,21 @@ pub(crate) struct Tenure {
     /// The delay at the election, until the leader has recovered from it.
     first_delay: Option<Duration>,
     streak: Streak,
+    age: Duration,
+    /// Whether this leader has been much faster than the last one that has handed over.
+    has_helped: bool,
 }
 
 impl Tenure {
     pub fn begin(term: Term, leader: MemberId, meter: &Meter) -> Self {
-        Self { term, leader, first_delay: meter.delays().delay(leader), streak: Streak::default() }
+        Self {
+            term,
+            leader,
+            first_delay: meter.delays().delay(leader),
+            streak: Streak::default(),
+            age: Duration::ZERO,
+            has_helped: false,
+        }
     }
 
     /// The member to hand over to after a tick of the length `passed`.
@@ -98,10 +112,14 @@ impl Tenure {
         self.streak.advance(successor.is_some(), passed, patience);
         let has_lasted = self.streak.0 >= patience;
 
-        // The handover and the first samples take up to one and a half times the patience.
-        let is_in_vain = |last: &&mut LastHandover| last.from != self.leader && last.age <= patience * 5 / 2;
-        if let Some(last) = handovers.last.as_mut().filter(|last| has_lasted && is_in_vain(last)) {
-            last.pause = PAUSE_MAX;
+        self.age += passed;
+        if let Some(last) = handovers.last.as_mut().filter(|last| last.from != self.leader) {
+            // The first samples are those of a follower, and queues need time to fill.
+            let delay = meter.delays().delay(self.leader).filter(|_| self.age >= timing.patience());
+            self.has_helped |= !meter.is_suspect(self.leader) && delay.is_some_and(|delay| delay < last.delay / FACTOR);
+            if has_lasted && !self.has_helped && last.age <= patience * PROBATION_PATIENCES {
+                last.pause = PAUSE_MAX;
+            }
         }
 
         let is_paused = handovers.last.is_some_and(|last| last.age < last.pause);
@@ -116,7 +134,7 @@ fn pauses_double_up_to_ten_minutes_and_are_forgotten_after_a_calm_time() {
     let mut handovers = Handovers::default();
     let pauses = [0, 10, 20, 40, 80, 160, 320, 1199, 1200].map(|seconds| {
         handovers.advance(Duration::from_secs(seconds));
-        handovers.record(Term::new(1), MemberId::new(1));
+        handovers.record(Term::new(1), MemberId::new(1), Duration::ZERO);
         handovers.last.unwrap().pause.as_secs()
     });
     assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 600, 600, 10]);

@@ -134,10 +134,10 @@ impl Handover {
         let Some(to) = tenure.due_successor(&self.meter, &mut self.history, is_catching_up, passed) else { return };
 
         self.is_leaving = true;
-        self.history.record(term, own);
         replica.transfer_leadership_to(to);
 
         let delay = self.meter.delays().delay(own).unwrap_or_default().max(self.meter.disk_wait());
+        self.history.record(term, own, delay);
         notices.push(Notice::TransferringLeadership { to, stalled_ms: delay.as_millis() as u64 });
     }
 
