@@ -4,6 +4,7 @@
 //! A member that refuses doesn't serve, so a cluster never refuses everything.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use ringd_storage::ids::RaftIndex;
 
@@ -21,21 +22,29 @@ pub(super) struct Availability {
 }
 
 impl Availability {
-    pub(super) fn tick(&mut self, shared: &Shared, meter: &Meter, follows_etcd: bool, notices: &mut Vec<Notice>) {
-        let has_leader = shared.replica.has_leader_contact();
+    pub(super) fn tick(&mut self, shared: &Shared, meter: &Meter, follows_etcd: bool) {
         // etcd reports nothing, but never refuses either.
-        let of_etcd = (follows_etcd && has_leader).then(|| shared.replica.committed());
+        let of_etcd = (follows_etcd && shared.replica.has_leader_contact()).then(|| shared.replica.committed());
         match meter.reports().filter_map(|report| report.serves_at).chain(of_etcd).max() {
             Some(index) => self.missed.push_back(index),
             None => self.missed.clear(),
         }
-        while self.missed.pop_front_if(|index| has_leader && *index <= shared.machine.applied).is_some() {}
 
-        let (lag, limit) = (shared.config.duration(self.missed.len() as u64), meter.timing.patience());
-        if lag > limit {
+        if self.lag(shared) > meter.timing.patience() + shared.config.heartbeat {
             self.missed.pop_front();
         }
+    }
 
+    fn lag(&self, shared: &Shared) -> Duration {
+        shared.config.duration(self.missed.len() as u64)
+    }
+
+    /// Follows the entries of each turn, so that a member that has caught up serves at once.
+    pub(super) fn update(&mut self, shared: &Shared, meter: &Meter, notices: &mut Vec<Notice>) {
+        let has_leader = shared.replica.has_leader_contact();
+        while self.missed.pop_front_if(|index| has_leader && *index <= shared.machine.applied).is_some() {}
+
+        let (lag, limit) = (self.lag(shared), meter.timing.patience());
         self.is_behind = lag > limit / 2;
         let is_unavailable = lag > limit || self.is_unavailable && self.is_behind;
         if std::mem::replace(&mut self.is_unavailable, is_unavailable) != is_unavailable {

@@ -51,7 +51,7 @@ impl Node {
     pub(super) fn tick_health(&mut self) {
         if self.start.is_published() {
             let follows_etcd = self.program_of(self.leader()) == Program::Etcd;
-            self.availability.tick(&self.shared, &self.handover.meter, follows_etcd, &mut self.early_effects.notices);
+            self.availability.tick(&self.shared, &self.handover.meter, follows_etcd);
         }
 
         self.handover.meter.observed.can_lead =

@@ -365,6 +365,7 @@ impl Node {
         self.values.request_needed(&mut self.shared.machine, effects);
         self.shared.machine.notify_watchers(effects);
         self.installer.update(self.shared.replica.installing(), effects.install);
+        self.availability.update(&self.shared, &self.handover.meter, &mut effects.notices);
         self.end_reads(effects);
         self.advance_handover(effects);
         self.check_removal(effects);
