@@ -96,7 +96,9 @@ impl Case {
             Leader | Follower | KeptLeader => *rng.pick(&[delay, pauses, syncs, loss, narrow, dead, file_jobs]),
             // Narrow links are only full at the leader.
             Overload => *rng.pick(&[delay, pauses, syncs, narrow]),
-            All | Noise | ChosenLeader => *rng.pick(&[delay, pauses, syncs]),
+            All | Noise => *rng.pick(&[delay, pauses, syncs]),
+            // `move-leader` itself fails unless its target is elected within an election timeout.
+            ChosenLeader => *rng.pick(&[delay, pauses, Symptom::Syncs(60 * MILLI)]),
             // The model of etcd has no disk.
             Etcd(_) => *rng.pick(&[delay, loss]),
         };
