@@ -28,6 +28,7 @@ const FILLER_BYTES: u64 = 176 << 20;
 const ARCHIVE_BYTES: u64 = 96 << 20;
 /// How long a member is down, and how long a disk stays filled.
 const FAULT_TIME: Duration = Duration::from_secs(12);
+const HANDOVERS: &str = "ringd_slow_leader_handovers_total";
 
 struct Load {
     addresses: Vec<SocketAddr>,
@@ -195,6 +196,7 @@ fn no_request_fails_and_no_resource_grows() {
     let (restarts, writes, is_over) = Default::default();
     let load = Load { addresses: cluster.addresses(), restarts, writes, is_over };
     let (until, mut samples) = (Instant::now() + Duration::from_secs(60 * minutes), Vec::new());
+    let mut handovers = 0.0;
     thread::scope(|scope| {
         let (load, _stop) = (&load, StopOnDrop(&load));
         let mut clients: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(load, writer))).collect();
@@ -205,6 +207,7 @@ fn no_request_fails_and_no_resource_grows() {
             samples.push([0, 1, 2].map(|member| measure(&cluster, member)));
             // Each member leads in turn, so that leaders and followers are killed and stopped.
             cluster.move_leader(round % 3);
+            handovers += cluster.metric(1 + round % 2, HANDOVERS);
             restart(&mut cluster, load, 1 + round % 2, round % 4 < 2);
             assert!(!clients.iter().any(thread::ScopedJoinHandle::is_finished), "a client has failed in round {round}");
         }
@@ -214,6 +217,10 @@ fn no_request_fails_and_no_resource_grows() {
     wait_until("equal states", || hashes().windows(2).all(|pair| pair[0] == pair[1]));
     println!("{} writes in {} rounds", load.writes.into_inner(), samples.len());
     assert!(cluster.log(0).contains("the archive will lack"), "the archive hasn't filled the member's disk");
+
+    handovers += (0..3).map(|member| cluster.metric(member, HANDOVERS)).sum::<f64>();
+    println!("{handovers} handovers of slow leaders");
+    assert!(handovers <= 1.0);
 
     let third = samples.len() / 3;
     for member in 0..3 {
