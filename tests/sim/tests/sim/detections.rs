@@ -47,7 +47,7 @@ impl Detection {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
             Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
-            Mutation::ForgetRefresh => seed(1, "gives another state"),
+            Mutation::ForgetRefresh => seed(3, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(2, "has two events"),
             Mutation::VoteAfterForgetting => {
@@ -90,7 +90,7 @@ impl Detection {
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
             Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 79, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 2, "although etcd answers"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 4, "although etcd answers"),
         }
     }
 
@@ -99,7 +99,7 @@ impl Detection {
         let (seed, text) = match mutation {
             ProgressMutation::DropFollowerEntries => (1003, "needs a second snapshot"),
             ProgressMutation::KeepWaitingFiles => (1215, "refuses a write for lack of space"),
-            ProgressMutation::CountAbsentMembers => (1018, "although the quorum needs it"),
+            ProgressMutation::CountAbsentMembers => (2218, "although the quorum needs it"),
             ProgressMutation::HandOverDuringCatchUp => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
             }
