@@ -18,6 +18,14 @@ pub(crate) fn affects_members(entry: EntryRef<'_>) -> bool {
     entry.kind != EntryKind::Normal || matches!(command(), Ok(Command::UpdateMember(_) | Command::Publish(_)))
 }
 
+/// The member that announces its name with this entry.
+pub(crate) fn announced_member(entry: &Entry) -> Option<MemberId> {
+    match (entry.get_entry_type(), Proposal::decode(&entry.data).ok()?.command) {
+        (EntryType::EntryNormal, Command::Publish(record)) => Some(record.id),
+        _ => None,
+    }
+}
+
 /// Entries that can't be decoded are skipped: they stop the node when it applies them.
 #[derive(Clone, Debug, Default)]
 pub struct LoggedMembers {

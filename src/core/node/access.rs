@@ -364,7 +364,7 @@ impl Node {
             term: Some(self.shared.replica.term()),
             past_bootstrap: end_term > BOOTSTRAP_TERM,
             voters: self.known_voters(),
-            knows_you: self.known_members().get(peer).is_some_and(|member| !member.name.is_empty()),
+            knows_you: self.start.has_run(&self.shared, peer),
             removed_you: self.shared.machine.members.is_removed(peer),
             format_level: Some(self.shared.config.format_level).filter(|level| *level >= FormatLevel::LEVEL_3),
         }

@@ -10,7 +10,7 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation, RejoinMutation};
 
 use super::shared::Shared;
-use crate::cluster::logged_members::LoggedMembers;
+use crate::cluster::logged_members::{LoggedMembers, announced_member};
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::effects::{Effects, Notice};
 use crate::event::{ClientToken, Standing};
@@ -63,6 +63,8 @@ impl Replay {
 pub(super) struct Start {
     /// `None` after the replay.
     replay: Option<Replay>,
+    /// The members whose names are in the recovered log. Even an entry that isn't known to be committed proves that they have run.
+    announced: Vec<MemberId>,
     /// `None` if the votes of this member aren't restricted.
     vote_guard: Option<VoteGuard>,
     /// The term in which this node became the leader as the only voter, with a completely committed log. In this term,
@@ -81,8 +83,10 @@ impl Start {
             replica.set_vote_floor(Some(VoteFloor::NoCandidate));
         }
 
+        let announced = replica.recovered_entries().filter_map(announced_member).collect();
         Self {
             replay: Some(Replay::new(own, members, replica)),
+            announced,
             vote_guard: is_restricted.then(VoteGuard::default),
             complete_in: None,
             read: StartupRead::NotStarted,
@@ -102,6 +106,10 @@ impl Start {
     /// See [`Node::known_members`](super::Node::known_members).
     pub(super) fn known_members<'a>(&'a self, shared: &'a Shared) -> &'a Membership {
         self.logged(shared).map_or(&shared.machine.members, |logged| &logged.members)
+    }
+
+    pub(super) fn has_run(&self, shared: &Shared, id: MemberId) -> bool {
+        self.known_members(shared).get(id).is_some_and(|member| !member.name.is_empty() || self.announced.contains(&id))
     }
 
     pub(super) fn other_members<'a>(&'a self, shared: &'a Shared) -> impl Iterator<Item = MemberId> {

@@ -467,6 +467,11 @@ impl Replica {
         self.raw.raft.raft_log.commit_to(index.get());
     }
 
+    /// See [`RaftLog::recovered_entries`].
+    pub(crate) fn recovered_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.raw.store().recovered_entries()
+    }
+
     /// See [`RaftLog::take_member_entries`].
     pub(crate) fn take_member_entries(&mut self) -> Vec<Entry> {
         self.raw.mut_store().take_member_entries()
