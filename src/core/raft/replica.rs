@@ -262,7 +262,12 @@ impl Replica {
                 self.raw.raft.become_follower(term, 0);
             }
         } else {
+            let was_leader = self.is_leader();
             self.raw.tick();
+            if was_leader && !self.is_leader() {
+                // The quorum is silent, but may still be receiving this member's earlier appends.
+                self.ended_term = Some(self.term());
+            }
         }
         self.set_election_timeout();
     }

@@ -59,6 +59,21 @@ fn a_second_fault_waits_for_the_pause_and_overload_for_ten_minutes() {
 }
 
 #[test]
+fn the_report_of_a_leader_that_has_lost_its_quorum_starts_the_election() {
+    let mut cluster = TestCluster::with_leader(3);
+    cluster.tick(3);
+    cluster.isolated = vec![0];
+    // Appends that trickle in would keep the followers' timeouts from advancing, too.
+    while cluster.nodes[0].is_leader() {
+        cluster.input(0, Input::Tick);
+        cluster.run();
+    }
+
+    probe(&mut cluster, [1; 3], 2);
+    assert!(cluster.nodes[1].is_leader() || cluster.nodes[2].is_leader());
+}
+
+#[test]
 fn a_leader_that_stops_avoids_a_slow_successor() {
     let mut cluster = TestCluster::with_leader(3);
     probe(&mut cluster, [1, 1, 100], 30);
