@@ -99,7 +99,7 @@ impl Detection {
         let (seed, text) = match mutation {
             ProgressMutation::DropFollowerEntries => (1003, "needs a second snapshot"),
             ProgressMutation::KeepWaitingFiles => (1215, "refuses a write for lack of space"),
-            ProgressMutation::CountAbsentMembers => (2218, "although the quorum needs it"),
+            ProgressMutation::CountAbsentMembers => (2810, "although the quorum needs it"),
             ProgressMutation::HandOverDuringCatchUp => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
             }

@@ -93,7 +93,12 @@ fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
     let is_possible: fn(RunConfig) -> bool = match mutation {
         ProgressMutation::DropFollowerEntries => |config| config.lagging_bytes == u64::MAX,
         ProgressMutation::KeepWaitingFiles => |config| config.disk_bytes.is_some(),
-        ProgressMutation::CountAbsentMembers => |config| config.memory != MemoryCapacity::UNLIMITED,
+        // One of three members is small, and the others have no limit for values.
+        ProgressMutation::CountAbsentMembers => |config| {
+            config.members == 3
+                && config.memory != MemoryCapacity::UNLIMITED
+                && config.memory.values == MemoryCapacity::UNLIMITED.values
+        },
         ProgressMutation::HandOverDuringCatchUp
         | ProgressMutation::ReserveTwoSnapshots
         | ProgressMutation::DiscardSnapshot => {
@@ -101,7 +106,7 @@ fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
         }
     };
     let text = stored.text;
-    first_failure((1000..3000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))), 0, text)
+    first_failure((1000..10_000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))), 0, text)
 }
 
 fn loses_disks(config: &RunConfig) -> bool {

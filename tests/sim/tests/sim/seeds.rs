@@ -62,7 +62,7 @@ fn etcd_is_replaced_under_faults() {
 
 #[test]
 fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
-    assert_reached(Mark::OutdatedTransfer, &[1930]);
+    assert_reached(Mark::OutdatedTransfer, &[1968]);
 }
 
 #[test]
