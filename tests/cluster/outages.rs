@@ -24,6 +24,7 @@ fn count(cluster: &Cluster, member: usize, text: &str) -> usize {
 fn a_lost_quorum_is_logged_once_with_the_missing_members() {
     let mut cluster = Cluster::new(3, &[]).with_elections().started();
     // At its start, the member may have logged that it can't reach the others, because they were still starting.
+    wait_until("both streams", || count(&cluster, 0, "became active") >= 2);
     let before = count(&cluster, 0, "cannot reach peer");
     cluster.kill(1);
     cluster.kill(2);
@@ -33,7 +34,15 @@ fn a_lost_quorum_is_logged_once_with_the_missing_members() {
     assert!(warning.contains(&format!("m1 ({m1})")) && warning.contains(&format!("m2 ({m2})")), "{warning}");
     std::thread::sleep(LONG);
     assert_eq!(count(&cluster, 0, "no leader: "), 1, "{}", cluster.log(0));
-    assert_eq!(count(&cluster, 0, "cannot reach peer"), before + 2, "{}", cluster.log(0));
+
+    // The first attempt may still reach the dying process, and then fails for another reason than the later ones.
+    let log = cluster.log(0);
+    let reasons: Vec<_> =
+        log.lines().filter_map(|line| Some(line.split_once("cannot reach peer")?.1)).skip(before).collect();
+    let count_of = |text: &str| reasons.iter().filter(|reason| reason.contains(text)).count();
+    assert!(reasons.iter().all(|reason| count_of(reason) == 1), "{log}");
+    assert!([m1, m2].iter().all(|url| (1..=2).contains(&count_of(url))), "{log}");
+
     cluster.restart(1);
     cluster.wait_for_log(0, "there is a quorum again");
 }
