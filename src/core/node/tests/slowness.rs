@@ -1,6 +1,7 @@
 //! Handovers because the leader is slow. The simulator has the cases that need a load.
 
 use super::*;
+use crate::raft::delays::Cause;
 
 /// Lets ticks pass in which the members exchange probes. A round trip takes the sum of both members' `link_ms`.
 fn probe(cluster: &mut TestCluster, link_ms: [u64; 3], ticks: usize) {
@@ -92,6 +93,23 @@ fn a_slow_cluster_expires_keys_later_by_its_delay() {
 
     probe(&mut cluster, [500; 3], 7);
     assert_eq!(cluster.value(0, "/a"), None);
+}
+
+#[test]
+fn a_distant_member_is_named_again_when_its_disk_fails() {
+    let mut cluster = TestCluster::with_leader(3);
+    let mut cause_after = |for_ms, ticks| {
+        for _ in 0..ticks {
+            cluster.input(2, Input::DiskStalled { for_ms });
+            probe(&mut cluster, [1, 1, 100], 1);
+        }
+        cluster.nodes[0].member_delays()[2].slow
+    };
+
+    assert_eq!(cause_after(0, 30), Some(Cause::Link));
+    assert_eq!(cause_after(900, 10), Some(Cause::Link), "a brief stall is noise");
+    assert_eq!(cause_after(900, 20), Some(Cause::Disk));
+    assert_eq!(cause_after(0, 40), Some(Cause::Link));
 }
 
 /// Reports that a sync of node 0 hasn't completed for each of these times, one per tick.

@@ -105,6 +105,7 @@ struct Appends {
 
 #[derive(Debug, Default)]
 struct Verdict {
+    /// For how long the member has been slow for another reason than `cause`.
     streak: Streak,
     slow_at: Duration,
     cause: Option<Cause>,
@@ -248,13 +249,15 @@ impl Meter {
             let by_cause = self.delays.by_cause(member);
             let is_stalled = by_cause.is_some() && measurements.disk >= self.timing.stall();
             let is_slow = is_stalled || self.delays.is_slow(member);
-            verdict.streak.advance(is_slow, period, self.timing.patience());
+            let cause = Some(by_cause.map_or(Cause::Disk, |delay| delay.likely_cause()));
+            verdict.streak.advance(is_slow && cause != verdict.cause, period, self.timing.patience());
             if is_slow {
                 verdict.slow_at = self.clock;
             }
 
-            if verdict.cause.is_none() && verdict.streak.0 >= self.timing.patience() {
-                verdict.cause = Some(by_cause.map_or(Cause::Disk, |delay| delay.likely_cause()));
+            if verdict.streak.0 >= self.timing.patience() {
+                verdict.cause = cause;
+                verdict.streak = Streak::default();
                 notices.push(match by_cause {
                     Some(delay) => Notice::MemberSlow(MemberDelay { slow: verdict.cause, ..delay }),
                     None => Notice::AcknowledgesLate { member, after: measurements.disk },
