@@ -96,6 +96,24 @@ fn a_slow_cluster_expires_keys_later_by_its_delay() {
 }
 
 #[test]
+fn a_new_leader_waits_for_repeated_renewals() {
+    let mut cluster = TestCluster::with_leader(3);
+    probe(&mut cluster, [1; 3], 10);
+    cluster.put(0, 1, "/a", "1", Some(cluster.now.plus_seconds(2)));
+    cluster.run();
+    cluster.nodes[0].expiry.has_disk_space = false;
+    probe(&mut cluster, [1; 3], 40);
+
+    cluster.input(0, Input::MoveLeader { token: token(2), to: MemberId::new(2) });
+    cluster.run();
+    probe(&mut cluster, [1; 3], 4);
+    assert!(cluster.nodes[1].is_leader() && cluster.value(1, "/a").is_some());
+
+    probe(&mut cluster, [1; 3], 2);
+    assert_eq!(cluster.value(1, "/a"), None);
+}
+
+#[test]
 fn a_distant_member_is_named_again_when_its_disk_fails() {
     let mut cluster = TestCluster::with_leader(3);
     let mut cause_after = |for_ms, ticks| {
