@@ -90,6 +90,7 @@ mod soak_parts {
         mod passwords;
         mod ringbench;
         mod slices;
+        mod slow_members;
     }
     mod upgrade;
 }
