@@ -38,8 +38,7 @@ fn renew(cluster: &Replacement, member: usize, id: i64) {
 
 #[test]
 fn leases_are_renewed_at_a_leader_of_either_program() {
-    // ringd leads for ten heartbeats.
-    let mut cluster = Replacement::new(3, &["--heartbeat-interval=300"]);
+    let mut cluster = Replacement::new(3, &[]);
     cluster.start_etcd();
     cluster.hand_over_to(0);
     grant(&cluster, 0, 1);

@@ -429,7 +429,7 @@ impl Node {
     fn advance_trial(&mut self) -> bool {
         self.is_in_trial() && {
             let (memory, is_blocked) = (self.memory_need(), self.is_blocked());
-            self.trial.lead(&mut self.shared, &mut self.takeover, &self.handover, memory, is_blocked)
+            self.trial.lead(&mut self.shared, &mut self.takeover, &mut self.handover, memory, is_blocked)
         }
     }
 

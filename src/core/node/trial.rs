@@ -332,7 +332,7 @@ impl Trial {
         &mut self,
         shared: &mut Shared,
         takeover: &mut Takeover,
-        handover: &Handover,
+        handover: &mut Handover,
         memory: Need,
         is_blocked: bool,
     ) -> bool {
@@ -369,7 +369,7 @@ impl Trial {
         let others = replica.voters().filter(|id| *id != shared.config.id && replica.has_caught_up(*id));
         let must_leave = self.stage == Stage::Differs;
         if let Some(to) = self.take_successor(others.filter(|id| must_leave || handover.may_prefer(*id)), tick) {
-            shared.replica.transfer_leadership_to(to);
+            handover.prefer(&mut shared.replica, to);
         }
         false
     }

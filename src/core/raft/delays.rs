@@ -10,6 +10,7 @@ use ringd_storage::ids::MemberId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod meter;
+pub(crate) mod probation;
 pub mod report;
 pub(crate) mod succession;
 

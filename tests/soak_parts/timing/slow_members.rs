@@ -51,7 +51,7 @@ fn a_leader_with_a_processor_limit_hands_over_and_is_named() {
 }
 
 #[test]
-fn a_slow_etcd_gets_the_leadership_back_only_after_its_recovery() {
+fn a_stalling_etcd_gets_the_leadership_back_only_after_its_recovery() {
     const ETCD: usize = 2;
     let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
     cluster.start_etcd();
@@ -62,14 +62,13 @@ fn a_slow_etcd_gets_the_leadership_back_only_after_its_recovery() {
     cluster.wait_until_one_leads(&[0]);
     let (term, begun) = (cluster.status(0).raft_term, Instant::now());
     while begun.elapsed() < Duration::from_secs(15) {
+        sleep(Duration::from_millis(1500));
         cluster.signal(ETCD, SIGSTOP);
         cluster.try_call(1, &put_request("key", "value")).expect("a write without etcd");
-        sleep(Duration::from_millis(150));
+        sleep(Duration::from_millis(1500));
         cluster.signal(ETCD, SIGCONT);
-        sleep(Duration::from_millis(50));
     }
     assert_eq!(cluster.status(0).raft_term, term);
-    cluster.wait_for_log(0, "is too slow to lead");
 
     cluster.wait_until_one_leads(&[ETCD]);
 }

@@ -147,6 +147,8 @@ fn a_leader_accepts_writes_and_hands_back_to_a_running_etcd() {
     }
 
     cluster.tick(100);
+    assert!(cluster.nodes[1].is_leader(), "etcd may have handed over because it stalls now and then");
+    cluster.tick(10);
     assert!(cluster.nodes[0].is_leader() && cluster.etcd_can_read(1));
     assert_eq!(cluster.stages(), [Stage::Trial; 3]);
 }

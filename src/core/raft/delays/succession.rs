@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::FACTOR;
 use super::meter::{Meter, Streak};
 
-const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+pub(super) const FIRST_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// A slow successor may be noticed this late, because no member looks faster until the predecessor's queues have drained.
-const PROBATION_PATIENCES: u32 = 10;
+const OVERLOAD_PATIENCES: u32 = 10;
 /// Members that share a disk stall together, and their reports need this many probes to show it.
 const CONFIRMING_PROBES: u32 = 3;
 
@@ -117,7 +117,7 @@ impl Tenure {
             // The first samples are those of a follower, and queues need time to fill.
             let delay = meter.delays().delay(self.leader).filter(|_| self.age >= timing.patience());
             self.has_helped |= !meter.is_suspect(self.leader) && delay.is_some_and(|delay| delay < last.delay / FACTOR);
-            if has_lasted && !self.has_helped && last.age <= patience * PROBATION_PATIENCES {
+            if has_lasted && !self.has_helped && last.age <= patience * OVERLOAD_PATIENCES {
                 last.pause = PAUSE_MAX;
             }
         }

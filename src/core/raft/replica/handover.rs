@@ -3,6 +3,7 @@
 //! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A slow leader whose transfer times
 //! out resigns, because the request may wait behind its appends for any time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::ProgressState;
@@ -14,6 +15,7 @@ use crate::effects::{Effects, Notice};
 use crate::event::ClientToken;
 use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::delays::meter::{Meter, Timing};
+use crate::raft::delays::probation::Probation;
 use crate::raft::delays::succession::{Handovers, Tenure};
 
 /// A client's request to move the leadership.
@@ -40,6 +42,7 @@ pub struct Handover {
     catch_up_entries: u64,
     last_tick: u64,
     tenure: Option<Tenure>,
+    probations: BTreeMap<MemberId, Probation>,
     /// Whether this leader has begun a transfer because it is slow.
     is_leaving: bool,
 }
@@ -89,6 +92,7 @@ impl Handover {
             let passed = self.meter.timing.heartbeat + self.tick_delay;
             self.meter.tick(replica, passed, notices);
             self.history.advance(passed);
+            self.advance_probations(replica, passed);
             self.leave_if_slow(replica, passed, notices);
         }
     }
@@ -141,9 +145,23 @@ impl Handover {
         notices.push(Notice::TransferringLeadership { to, stalled_ms: delay.as_millis() as u64 });
     }
 
+    fn advance_probations(&mut self, replica: &Replica, passed: Duration) {
+        self.probations.retain(|member, _| replica.knows(member.get()));
+        for voter in replica.voters() {
+            let probation = self.probations.entry(voter).or_default();
+            probation.advance(replica.leader() == voter, self.meter.is_fit(voter), passed);
+        }
+    }
+
     /// Whether the rule permits a transfer that isn't necessary.
     pub(crate) fn may_prefer(&self, member: MemberId) -> bool {
-        self.stays_when_slow || self.meter.is_fit(member)
+        self.stays_when_slow || self.probations.get(&member).is_some_and(Probation::is_over)
+    }
+
+    /// Begins such a transfer.
+    pub(crate) fn prefer(&mut self, replica: &mut Replica, member: MemberId) {
+        self.probations.entry(member).or_default().restart();
+        replica.transfer_leadership_to(member);
     }
 }
 

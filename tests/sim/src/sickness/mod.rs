@@ -100,7 +100,10 @@ impl Case {
             // `move-leader` itself fails unless its target is elected within an election timeout.
             ChosenLeader => *rng.pick(&[delay, pauses, Symptom::Syncs(60 * MILLI)]),
             // The model of etcd has no disk.
-            Etcd(_) => *rng.pick(&[delay, loss]),
+            Etcd(_) => {
+                let stalls = Symptom::Stalls(rng.range(300 * MILLI, 2 * SECOND));
+                *rng.pick(&[delay, loss, stalls])
+            }
         };
         Some(Self { pattern, symptom })
     }

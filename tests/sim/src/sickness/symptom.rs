@@ -12,6 +12,7 @@ use crate::simulation::Simulation;
 const RETRANSMISSION_TIME: Nanos = 200 * MILLI;
 /// A control group gets new processor time at this interval.
 const STEPS_PER_PERIOD: u64 = 100 * MILLI / super::STEP;
+const STEPS_PER_STALL: u64 = 4 * SECOND / super::STEP;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Symptom {
@@ -27,6 +28,8 @@ pub enum Symptom {
     Loss(u32),
     /// The process doesn't run for this part of each period.
     Pauses(Nanos),
+    /// The same every few seconds, so that the host seems healthy in between.
+    Stalls(Nanos),
 }
 
 impl Symptom {
@@ -34,7 +37,7 @@ impl Symptom {
         match self {
             Self::Syncs(_) | Self::FileJobs(_) => Cause::Disk,
             Self::Delay(_) | Self::Bandwidth(_) | Self::Loss(_) => Cause::Link,
-            Self::Pauses(_) => Cause::Processor,
+            Self::Pauses(_) | Self::Stalls(_) => Cause::Processor,
         }
     }
 }
@@ -63,8 +66,12 @@ impl Simulation {
         let illness = self.sickness.illness.as_mut().expect("the symptom has begun");
         illness.hosts = hosts;
 
-        let Symptom::Pauses(duration) = illness.symptom else { return };
-        for &host in illness.hosts.iter().filter(|host| (step + u64::from(**host)).is_multiple_of(STEPS_PER_PERIOD)) {
+        let (duration, period, offset) = match illness.symptom {
+            Symptom::Pauses(duration) => (duration, STEPS_PER_PERIOD, 0),
+            Symptom::Stalls(duration) => (duration, STEPS_PER_STALL, STEPS_PER_STALL / 2),
+            _ => return,
+        };
+        for &host in illness.hosts.iter().filter(|host| (step + u64::from(**host)) % period == offset) {
             self.host_faults[usize::from(host)].paused_until = self.now + duration;
         }
     }

@@ -55,5 +55,5 @@ fn a_slow_leader_that_has_to_stay_ends_no_renewed_lease() {
 
 #[test]
 fn a_slow_etcd_does_not_get_the_leadership_back() {
-    check(Pattern::Etcd(false), &[DELAY]);
+    check(Pattern::Etcd(false), &[DELAY, Symptom::Stalls(1500 * MILLI)]);
 }
