@@ -241,7 +241,7 @@ impl Node {
                 self.handover.meter.forget(member);
                 shared.replica.member_gone(member);
             }
-            Input::ProbesSent { late } => self.handover.meter.observed.loop_delay = late,
+            Input::ProbesSent { late } => self.handover.meter.probes_sent(late),
             Input::ProbeAnswered { member, round_trip } => self.handover.meter.probe_answered(member, round_trip),
             Input::PeerReport { member, report } => self.receive_report(member, *report),
             Input::PeerStanding { member, standing } => {

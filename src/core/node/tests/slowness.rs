@@ -130,6 +130,19 @@ fn a_distant_member_is_named_again_when_its_disk_fails() {
     assert_eq!(cause_after(0, 40), Some(Cause::Link));
 }
 
+#[test]
+fn long_pauses_of_a_process_are_not_blamed_on_its_link() {
+    let mut cluster = TestCluster::with_leader(3);
+    for _ in 0..4 {
+        for late in [400, 0] {
+            cluster.input(2, Input::ProbesSent { late: Duration::from_millis(late) });
+        }
+        probe(&mut cluster, [1, 1, 400], 3);
+        probe(&mut cluster, [1; 3], 5);
+    }
+    assert_eq!(cluster.nodes[0].member_delays()[2].slow, Some(Cause::Processor));
+}
+
 /// Reports that a sync of node 0 hasn't completed for each of these times, one per tick.
 fn stall(cluster: &mut TestCluster, for_ms: std::ops::RangeInclusive<u64>) {
     for for_ms in for_ms.step_by(cluster.nodes[0].config().heartbeat.as_millis() as usize) {

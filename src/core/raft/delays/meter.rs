@@ -118,7 +118,6 @@ pub(crate) struct Observations {
     /// The age of the sync in progress, at this tick.
     pub sync_age: Duration,
     pub last_sync: Duration,
-    pub loop_delay: Duration,
     pub can_lead: bool,
 }
 
@@ -133,6 +132,8 @@ pub(crate) struct Meter {
     lacks_room_since: Option<Duration>,
     /// For how long the oldest entry has waited for the disk.
     disk_wait: Duration,
+    /// The longest delay of the event loop since the last sample.
+    loop_delay: Duration,
     disk: Series,
     processor: Series,
     probes: BTreeMap<MemberId, Probes>,
@@ -146,6 +147,10 @@ pub(crate) struct Meter {
 impl Meter {
     pub fn new(timing: Timing) -> Self {
         Self { timing, ..Self::default() }
+    }
+
+    pub fn probes_sent(&mut self, late: Duration) {
+        self.loop_delay = self.loop_delay.max(late);
     }
 
     pub fn probe_answered(&mut self, member: MemberId, round_trip: Duration) {
@@ -211,7 +216,13 @@ impl Meter {
 
     fn take_samples(&mut self, period: Duration) {
         self.disk.push(std::mem::take(&mut self.observed.last_sync).max(self.disk_wait));
-        self.processor.push(std::mem::take(&mut self.observed.loop_delay));
+
+        // No samples are taken during a pause, so the next one makes up for them. The others see the pause in several round trips.
+        let late = std::mem::take(&mut self.loop_delay);
+        self.processor.push(late);
+        if late >= 2 * self.timing.sample_period() {
+            self.processor.push(late - self.timing.sample_period());
+        }
 
         for probes in self.probes.values_mut() {
             // The first silent period doesn't count, because it may have had no probe.
