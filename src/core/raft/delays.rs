@@ -13,6 +13,7 @@ pub(crate) mod meter;
 pub(crate) mod probation;
 pub mod report;
 pub(crate) mod succession;
+mod verdict;
 
 /// A member is slow if its delay exceeds this multiple of the best one by [`MARGIN`].
 const FACTOR: u32 = 3;
@@ -63,9 +64,12 @@ impl MemberDelay {
         }
     }
 
-    /// The processor comes first, because a late event loop makes the disk and the links look slow, too.
+    /// The lasting cause, or else that of the current numbers. The processor comes first, because a late event loop makes the disk and
+    /// the links look slow, too.
     pub fn likely_cause(&self) -> Cause {
-        if self.processor.saturating_mul(WAITS_FOR_PROCESSOR) > self.disk.max(self.link) {
+        if let Some(lasting) = self.slow {
+            lasting
+        } else if self.processor.saturating_mul(WAITS_FOR_PROCESSOR) > self.disk.max(self.link) {
             Cause::Processor
         } else if self.disk >= self.link {
             Cause::Disk

@@ -1,4 +1,4 @@
-//! Measures this member's delays, collects those of the others, and names the members that stay slow.
+//! Measures this member's delays, and collects those of the others.
 //!
 //! Each quantity gets one sample per period. What is still in progress counts with its age, so a sync or a stream that hangs is noticed.
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 
 use super::report::Report;
+use super::verdict::Verdict;
 use super::{Cause, Delays, Measurements, MemberDelay};
 use crate::effects::Notice;
 use crate::raft::replica::Replica;
@@ -15,8 +16,6 @@ use crate::raft::replica::Replica;
 const SAMPLES: usize = 10;
 /// Shorter election timeouts don't speed up the decisions, because noise lasts just as long.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A named member has recovered after this time without being slow.
-const RECOVERY_TIME: Duration = Duration::from_secs(5);
 /// Without new appends, the time of the last acknowledgement loses this fraction per sample.
 const DECAY_DIVISOR: u32 = 32;
 
@@ -74,16 +73,6 @@ impl Series {
     }
 }
 
-/// The time for which a condition has held, less twice the time for which it hasn't.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Streak(pub Duration);
-
-impl Streak {
-    pub(super) fn advance(&mut self, holds: bool, passed: Duration, limit: Duration) {
-        self.0 = if holds { limit.min(self.0 + passed) } else { self.0.saturating_sub(2 * passed) };
-    }
-}
-
 /// The probes on this member's stream to another one.
 #[derive(Debug, Default)]
 struct Probes {
@@ -101,14 +90,6 @@ struct Appends {
     /// The entry, with the wall clock and [`Meter::clock`] at its append.
     timed: Option<(RaftIndex, UnixNanos, Duration)>,
     last_time: Duration,
-}
-
-#[derive(Debug, Default)]
-struct Verdict {
-    /// For how long the member has been slow for another reason than `cause`.
-    streak: Streak,
-    slow_at: Duration,
-    cause: Option<Cause>,
 }
 
 /// What the shell and the node have observed since the last sample.
@@ -260,21 +241,16 @@ impl Meter {
             let by_cause = self.delays.by_cause(member);
             let is_stalled = by_cause.is_some() && measurements.disk >= self.timing.stall();
             let is_slow = is_stalled || self.delays.is_slow(member);
-            let cause = Some(by_cause.map_or(Cause::Disk, |delay| delay.likely_cause()));
-            verdict.streak.advance(is_slow && cause != verdict.cause, period, self.timing.patience());
-            if is_slow {
-                verdict.slow_at = self.clock;
-            }
+            let likely = is_slow.then(|| by_cause.map_or(Cause::Disk, |delay| delay.likely_cause()));
 
-            if verdict.streak.0 >= self.timing.patience() {
-                verdict.cause = cause;
-                verdict.streak = Streak::default();
-                notices.push(match by_cause {
-                    Some(delay) => Notice::MemberSlow(MemberDelay { slow: verdict.cause, ..delay }),
-                    None => Notice::AcknowledgesLate { member, after: measurements.disk },
+            let earlier = verdict.cause();
+            verdict.advance(likely, period, self.timing.patience());
+            if verdict.cause() != earlier {
+                notices.push(match (verdict.cause(), by_cause) {
+                    (None, _) => Notice::MemberRecovered { member },
+                    (slow, Some(delay)) => Notice::MemberSlow(MemberDelay { slow, ..delay }),
+                    (_, None) => Notice::AcknowledgesLate { member, after: measurements.disk },
                 });
-            } else if verdict.cause.take_if(|_| self.clock >= verdict.slow_at + RECOVERY_TIME).is_some() {
-                notices.push(Notice::MemberRecovered { member });
             }
         }
     }
@@ -303,7 +279,7 @@ impl Meter {
 
     /// Whether a member is slow, or has only just recovered.
     pub fn is_suspect(&self, member: MemberId) -> bool {
-        self.verdicts.get(&member).is_some_and(|verdict| verdict.cause.is_some() || !verdict.streak.0.is_zero())
+        self.verdicts.get(&member).is_some_and(Verdict::is_suspect)
     }
 
     /// Whether a member is known to be a good leader.
@@ -313,7 +289,7 @@ impl Meter {
 
     pub fn by_cause(&self) -> impl Iterator<Item = MemberDelay> {
         let with_verdict = |(member, verdict): (&MemberId, &Verdict)| {
-            Some(MemberDelay { slow: verdict.cause, ..self.delays.by_cause(*member)? })
+            Some(MemberDelay { slow: verdict.cause(), ..self.delays.by_cause(*member)? })
         };
         self.verdicts.iter().filter_map(with_verdict)
     }

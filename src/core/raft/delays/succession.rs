@@ -14,7 +14,8 @@ use ringd_storage::ids::{MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use super::FACTOR;
-use super::meter::{Meter, Streak};
+use super::meter::Meter;
+use super::verdict::Streak;
 
 pub(super) const FIRST_PAUSE: Duration = Duration::from_secs(10);
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(600);
