@@ -12,7 +12,7 @@ use crate::tools::common::{ringctl, ringctl_with, text};
 const SICK: usize = 0;
 const HEALTHY: usize = 1;
 const HANDOVERS: &str = "ringd_slow_leader_handovers_total";
-const REFUSED_STREAM: &str = "stream reset: [0, 0, 0, 7]";
+const REFUSED_STREAM: &str = "UNAVAILABLE stream reset: [0, 0, 0, 7]";
 const BEHIND: &str = "this member can't keep up with the cluster";
 
 fn start(leader: usize, flags: &[&str]) -> Cluster {
@@ -80,7 +80,7 @@ fn grpc_calls_that_need_the_quorum_are_refused_without_effect() {
         client.begin(Method::LeaseKeepAlive.path(), &[]).expect("a call"),
         client.begin(Method::Watch.path(), &[]).expect("a call"),
     ];
-    assert_eq!(calls.map(|call| call.status().message), [REFUSED_STREAM; 7]);
+    assert_eq!(calls.map(|call| call.status().to_string()), [REFUSED_STREAM; 7]);
     assert!(!is_serving(&client));
 
     let local = client.call(&RangeRequest { serializable: true, ..range_request("key", "") });
@@ -89,7 +89,7 @@ fn grpc_calls_that_need_the_quorum_are_refused_without_effect() {
     assert!(status.errors.concat().contains(BEHIND), "{status:?}");
 
     recover(&cluster, frozen);
-    assert_ne!(proposed.status().message, REFUSED_STREAM);
+    assert_ne!(proposed.status().to_string(), REFUSED_STREAM);
     client.put("key", "new");
     assert_eq!(client.range("refused", "refusee").count, 0);
     assert!(is_serving(&client));

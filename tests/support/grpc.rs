@@ -31,6 +31,8 @@ const END_HEADERS: u8 = 4;
 
 /// The identifier of the setting that determines the initial flow-control window of streams.
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+/// The error code for a stream that has had no effect.
+const REFUSED_STREAM: u32 = 7;
 /// The error code for a cancelled stream.
 const CANCEL: u32 = 8;
 
@@ -397,9 +399,10 @@ impl Connection {
                     }
                 }
                 RST_STREAM => {
+                    let code = if payload == REFUSED_STREAM.to_be_bytes() { "UNAVAILABLE" } else { "INTERNAL" };
                     let reason = format!("stream reset: {payload:?}");
                     if let Some(call) = self.state().calls.get_mut(&stream) {
-                        call.ended.get_or_insert(GrpcStatus { code: "INTERNAL".into(), message: reason });
+                        call.ended.get_or_insert(GrpcStatus { code: code.into(), message: reason });
                     }
                 }
                 SETTINGS if flags & ACK == 0 => {
