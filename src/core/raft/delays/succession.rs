@@ -114,19 +114,31 @@ impl Tenure {
         let has_lasted = self.streak.0 >= patience;
 
         self.age += passed;
-        if let Some(last) = handovers.last.as_mut().filter(|last| last.from != self.leader) {
+        if let Some(last) = handovers.last {
             // The first samples are those of a follower, and queues need time to fill.
             let delay = meter.delays().delay(self.leader).filter(|_| self.age >= timing.patience());
             self.has_helped |= !meter.is_suspect(self.leader) && delay.is_some_and(|delay| delay < last.delay / FACTOR);
-            if has_lasted && !self.has_helped && last.age <= patience * OVERLOAD_PATIENCES {
-                last.pause = PAUSE_MAX;
-            }
+        }
+        if has_lasted {
+            self.suspect_overload(handovers, patience);
         }
 
         let is_paused = handovers.last.is_some_and(|last| last.age < last.pause);
         let stall = if is_paused || is_catching_up { danger } else { timing.stall() };
         let is_stalled = meter.disk_wait() >= stall && self.streak.0 >= timing.probe_period * CONFIRMING_PROBES;
         successor.filter(|_| is_stalled || has_lasted && !is_paused)
+    }
+
+    /// Reports that this leader can't keep up. Begins the longest pause if it has never done better than its predecessor.
+    pub fn suspect_overload(&self, handovers: &mut Handovers, patience: Duration) {
+        if let Some(last) = &mut handovers.last
+            && last.term < self.term
+            && last.from != self.leader
+            && last.age <= patience * OVERLOAD_PATIENCES
+            && !self.has_helped
+        {
+            last.pause = PAUSE_MAX;
+        }
     }
 }
 

@@ -125,6 +125,11 @@ impl Handover {
         if self.tenure.take_if(|tenure| tenure.term != term).is_some() {
             self.is_leaving = false;
         }
+        if let Some(tenure) = self.tenure.as_ref().filter(|_| replica.ended_term() == Some(term)) {
+            // Full links can cost the quorum before the slowness has lasted.
+            tenure.suspect_overload(&mut self.history, self.meter.timing.patience());
+        }
+
         if self.stays_when_slow || !replica.is_leader() || replica.is_transferring() {
             return;
         }

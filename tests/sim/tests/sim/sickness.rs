@@ -39,6 +39,12 @@ fn overload_causes_one_handover_at_most() {
 }
 
 #[test]
+fn successors_that_lose_their_quorum_are_a_sign_of_overload() {
+    let case = Case { pattern: Pattern::Overload, symptom: Symptom::Bandwidth(25_200) };
+    assert_eq!(run_with_sickness(108_000_851, case, false).failure, None);
+}
+
+#[test]
 fn noise_causes_no_handover() {
     check(Pattern::Noise, &[DELAY, SYNCS]);
 }
