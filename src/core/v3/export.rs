@@ -208,12 +208,10 @@ impl Mvcc {
 
 /// The buckets with users, roles and the status of authentication.
 fn auth_buckets(auth: &AuthStore) -> [BucketContent; 3] {
-    let switch = if auth.is_untouched() {
-        Vec::new()
-    } else {
-        let is_enabled = vec![u8::from(auth.is_enabled())];
-        vec![named(name::AUTH_ENABLED, is_enabled), named(name::AUTH_REVISION, word(auth.revision().get()))]
-    };
+    // etcd only adds a missing revision at its start, and not to a snapshot from the leader.
+    let mut switch = vec![named(name::AUTH_REVISION, word(auth.etcd_revision().get()))];
+    switch.extend(auth.is_enabled().then(|| named(name::AUTH_ENABLED, vec![1])));
+
     let role = |name: &str| {
         let permissions = auth.role(name).unwrap_or_default().iter().map(Permission::record).collect();
         let mut value = Vec::new();

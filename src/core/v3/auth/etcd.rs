@@ -16,6 +16,11 @@ use crate::v3::lease::Leases;
 const FIRST_REVISION: AuthRevision = AuthRevision::new(1);
 
 impl AuthStore {
+    /// The revision in etcd's database.
+    pub(crate) fn etcd_revision(&self) -> AuthRevision {
+        self.revision.max(FIRST_REVISION)
+    }
+
     pub(in crate::v3) fn authorize_as_etcd(
         &self,
         by: By<'_>,
@@ -42,7 +47,7 @@ impl AuthStore {
 
     pub(crate) fn apply_from_etcd(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRejection> {
         let (before, was_enabled) = (self.revision, self.is_enabled);
-        self.revision = before.max(FIRST_REVISION);
+        self.revision = self.etcd_revision();
 
         let result = match *change {
             Change::GrantPermission { permission: PermissionRecord { key: b"", .. }, .. } => {
