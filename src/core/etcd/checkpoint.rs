@@ -61,7 +61,7 @@ impl Checkpoint {
 
         let marker = SnapshotMarker { index: machine.applied, term: machine.applied_term };
         let snapshot = EtcdSnapshot { marker, voters, learners, store: Vec::new() };
-        let database = machine.mvcc.begin_export_with(marker.index, cluster_items(machine, &snapshot, version))?;
+        let database = machine.mvcc.begin_checkpoint(marker.index, cluster_items(machine, &snapshot, version));
 
         let mut writer = StoreWriter::begin(&machine.store);
         write_cluster(&machine.members, version, &mut writer);

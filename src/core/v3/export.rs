@@ -7,8 +7,8 @@
 //! Invariants:
 //! 1. The file contains the key space at one revision, with its readable history.
 //! 2. The file contains exactly the leases that existed at the start of the export.
-//! 3. Compacted versions are kept until the export ends. If there are any, no other export starts until then, because
-//!    overlapping exports could keep them forever. A client's export is cancelled if writes need their room (`holds.rs`).
+//! 3. Versions that later compactions remove are kept until the export ends. A client's export is cancelled if writes need their
+//!    room (`holds.rs`).
 //! 4. A version with a damaged value becomes a deletion of its key, so that a restored cluster has no wrong value. The size of
 //!    the file is known before the damage is found, so the deletion has the size of the version.
 
@@ -43,7 +43,7 @@ const STEP_BYTES: usize = 2048;
 const SLICE_BYTES: usize = 32 << 10;
 /// Number of versions whose values are requested together.
 const AHEAD: u64 = 64;
-/// The cluster version in the file.
+/// The cluster version in the file, except in a trial.
 const CLUSTER_VERSION: &[u8] = b"3.4.0";
 
 /// The tag of the field `value` in the message `KeyValue`, and the length 0.
@@ -78,6 +78,14 @@ pub(crate) struct ClusterItems {
     pub(crate) keeps_deletions: bool,
 }
 
+impl ClusterItems {
+    /// The items with which each version of etcd can restore the file.
+    pub(crate) fn for_any_version(term: Term) -> Self {
+        let cluster = vec![named(name::CLUSTER_VERSION, CLUSTER_VERSION.to_vec())];
+        Self { cluster, meta: vec![named(name::TERM, word(term.get()))], ..Self::default() }
+    }
+}
+
 /// The next step of an export.
 enum ExportStage {
     /// Collect leases, starting with this one.
@@ -110,7 +118,7 @@ pub struct Export {
     era: u64,
     revision: Revision,
     compacted: Revision,
-    /// Keeps compacted versions.
+    /// Holds the revision before `first_whole`.
     hold: Hold,
     /// The list of changes of leases during exports, and its length at the start of this export. `None` after the changes
     /// from this position on were undone in `leases`.
@@ -142,25 +150,23 @@ fn named(name: &str, value: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
 }
 
 impl Mvcc {
-    /// Starts an export of the current revision. `applied` and `term` identify the last applied entry. Returns `None` while
-    /// another export keeps compacted versions. Callers try again later.
+    /// Starts an export of the current revision. `applied` and `term` identify the last applied entry. The result is never `None`.
     #[must_use]
     pub fn begin_export(&self, applied: RaftIndex, term: Term) -> Option<Export> {
-        let cluster = vec![named(name::CLUSTER_VERSION, CLUSTER_VERSION.to_vec())];
-        let meta = vec![named(name::TERM, word(term.get()))];
-        self.begin_export_for(Holder::Download, applied, ClusterItems { cluster, meta, ..ClusterItems::default() })
+        Some(self.begin_download(applied, ClusterItems::for_any_version(term)))
     }
 
-    /// Like [`Mvcc::begin_export`], for the database of a member.
-    pub(crate) fn begin_export_with(&self, applied: RaftIndex, items: ClusterItems) -> Option<Export> {
+    /// Starts an export for a client.
+    pub(crate) fn begin_download(&self, applied: RaftIndex, items: ClusterItems) -> Export {
+        self.begin_export_for(Holder::Download, applied, items)
+    }
+
+    /// Starts an export for the database of a member.
+    pub(crate) fn begin_checkpoint(&self, applied: RaftIndex, items: ClusterItems) -> Export {
         self.begin_export_for(Holder::Checkpoint, applied, items)
     }
 
-    fn begin_export_for(&self, holder: Holder, applied: RaftIndex, items: ClusterItems) -> Option<Export> {
-        if self.versions.holds.has_export() && self.has_versions_to_free() {
-            return None;
-        }
-
+    fn begin_export_for(&self, holder: Holder, applied: RaftIndex, items: ClusterItems) -> Export {
         let mut meta = items.meta;
         meta.push(named(name::CONSISTENT_INDEX, word(applied.get())));
         if self.compacted > Revision::ZERO {
@@ -185,11 +191,11 @@ impl Mvcc {
         ];
 
         let first_whole = if items.keeps_deletions { self.compacted } else { self.compacted.next() };
-        Some(Export {
+        Export {
             era: self.era,
             revision: self.revision,
             compacted: self.compacted,
-            hold: self.versions.holds.hold(Revision::ZERO, holder),
+            hold: self.versions.holds.hold(Revision::new(first_whole.get().saturating_sub(1)), holder),
             changes: Some((Rc::clone(&self.leases.changes), self.leases.changes.borrow().len())),
             leases: BTreeMap::new(),
             unordered: BinaryHeap::new(),
@@ -202,7 +208,7 @@ impl Mvcc {
             shape: Shape::default(),
             writer: None,
             needed: NeededValues::default(),
-        })
+        }
     }
 }
 

@@ -101,12 +101,6 @@ impl Holds {
         self.table.borrow().first_key_value().map(|((revision, _), _)| *revision)
     }
 
-    /// Whether an export is in progress. It holds the revision zero, so that no version is freed.
-    pub(super) fn has_export(&self) -> bool {
-        let is_export = |(holder, _): &(Holder, Duration)| matches!(holder, Holder::Download | Holder::Checkpoint);
-        self.table.borrow().range(..(Revision::ZERO.next(), 0)).any(|(_, hold)| is_export(hold))
-    }
-
     /// Lets the next tick use the shorter time limits.
     pub(super) fn urge(&self) {
         self.is_urgent.set(true);

@@ -18,7 +18,7 @@ use ringd_storage::snapshot::{SnapshotError, SnapshotReader, snapshot_name};
 
 use super::super::auth::Permission;
 use super::super::snapshot_files::SnapshotFiles;
-use super::super::{Body, Export, Mvcc, MvccLoader, Replaced, check};
+use super::super::{Body, ClusterItems, Export, Mvcc, MvccLoader, Replaced, check};
 use super::hashes::hash;
 use super::model::{Draw, apply, capture, write};
 
@@ -28,7 +28,7 @@ fn begin(store: &Mvcc) -> Option<Export> {
 
 /// Exports the key space. Calls `between` after each slice.
 fn export(store: &mut Mvcc, between: &mut dyn FnMut(&mut Mvcc)) -> Vec<u8> {
-    let (mut export, mut file) = (begin(store).expect("no other export is in progress"), Vec::new());
+    let (mut export, mut file) = (begin(store).unwrap(), Vec::new());
     while export.step(store, &mut file).unwrap().is_more() {
         between(store);
     }
@@ -71,21 +71,22 @@ fn history(store: &mut Mvcc) -> BTreeMap<Vec<u8>, Vec<u8>> {
     items
 }
 
+fn change(store: &mut Mvcc, seed: u64) {
+    let mut draw = Draw(seed);
+    let kind = draw.below(14);
+    let write = write(&mut draw, kind, store.revision().get());
+    if check(&write, 128).is_ok() {
+        drop(apply(store, &write));
+    }
+    store.compact_some();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn an_export_contains_one_revision_with_its_history(steps in proptest::collection::vec(any::<u64>(), 1..60)) {
         let mut store = Mvcc::new(5);
-        let change = |store: &mut Mvcc, seed: u64| {
-            let mut draw = Draw(seed);
-            let kind = draw.below(14);
-            let write = write(&mut draw, kind, store.revision().get());
-            if check(&write, 128).is_ok() {
-                drop(apply(store, &write));
-            }
-            store.compact_some();
-        };
         let (before, during) = steps.split_at(steps.len() / 2);
         before.iter().for_each(|seed| change(&mut store, *seed));
         let (expected, leases): (_, Vec<LeaseId>) = (history(&mut store), store.leases(LeaseId::LEAST).collect());
@@ -97,8 +98,8 @@ proptest! {
         let mut during = during.iter();
         let mut imported = import(export(&mut store, &mut |store| {
             if let Some(seed) = during.next() {
-change(store, *seed);
-}
+                change(store, *seed);
+            }
         }));
         if !(expected.is_empty() && imported.revision() == Revision::new(1)) {
             prop_assert_eq!(history(&mut imported), expected);
@@ -111,6 +112,22 @@ change(store, *seed);
             store.compact_some();
         }
         prop_assert!(!store.has_versions_to_free());
+    }
+
+    #[test]
+    fn overlapping_checkpoints_are_unaffected_by_later_writes(steps in proptest::collection::vec(any::<u64>(), 1..60)) {
+        let (mut store, mut running) = (Mvcc::new(5), Vec::new());
+        for seed in steps {
+            let items = || ClusterItems { keeps_deletions: seed % 2 == 0, ..ClusterItems::default() };
+            let [mut at_once, slow] = [items(), items()].map(|items| store.begin_checkpoint(RaftIndex::new(7), items));
+            let mut expected = Vec::new();
+            while at_once.step(&store, &mut expected).unwrap().is_more() {}
+            running.push((slow, Vec::new(), expected));
+
+            change(&mut store, seed);
+            let is_done = |(export, file, _): &mut (Export, _, _)| (0..2).any(|_| export.step(&store, file).unwrap().is_done());
+            prop_assert!(running.extract_if(.., is_done).all(|(_, file, expected)| file == expected));
+        }
     }
 }
 
@@ -188,16 +205,17 @@ fn exports_contain_users_and_roles() {
 }
 
 #[test]
-fn compacted_versions_are_kept_during_an_export_and_delay_the_next_one() {
+fn an_export_only_keeps_the_versions_that_are_compacted_after_its_start() {
     let mut store = Mvcc::new(1);
     for value in [b"1", b"2", b"3"] {
         apply(&mut store, &Write::Put(Put::new(b"a", value))).unwrap();
     }
-    let (first, second) = (begin(&store).unwrap(), begin(&store));
-    assert!(second.is_some(), "nothing was compacted");
+    let first = begin(&store).unwrap();
     apply(&mut store, &Write::Compact { revision: 4 }).unwrap();
-    assert!(!store.has_compacted() && begin(&store).is_none());
-    drop((first, second));
+    let _second = begin(&store).expect("no export waits for another one");
+    assert!(!store.has_compacted());
+
+    drop(first);
     assert!(store.has_compacted());
     while store.has_compacted() {
         store.compact_some();
