@@ -40,6 +40,23 @@ pub const fn age_max(state_bytes: u64) -> Duration {
     Duration::from_secs(20 + (state_bytes >> 20))
 }
 
+/// Raft's voters and learners.
+type Configuration = (Vec<MemberId>, Vec<MemberId>);
+
+/// The version of the cluster in a trial, if etcd has decided it.
+fn trial_version(machine: &Machine) -> Option<EtcdVersion> {
+    Some(machine.origin.filter(|origin| !origin.is_taken_over && origin.version >= EtcdVersion::V3_4)?.version)
+}
+
+/// Starts the file of `snapshot save`. In a trial, it is the database of a checkpoint.
+pub(crate) fn begin_download(machine: &Machine, configuration: &Configuration) -> Export {
+    let items = match trial_version(machine) {
+        Some(version) => cluster_items(machine, configuration, version),
+        None => ClusterItems::for_any_version(machine.applied_term),
+    };
+    machine.mvcc.begin_download(machine.applied, items)
+}
+
 /// A checkpoint in progress. It keeps old versions and nodes in memory until [`Checkpoint::end`].
 pub struct Checkpoint {
     snapshot: EtcdSnapshot,
@@ -53,15 +70,16 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Starts a checkpoint after the last applied entry, with raft's configuration. Returns `None` outside of a trial, and if the
     /// caller has to try again later.
-    pub(crate) fn begin(machine: &mut Machine, (voters, learners): (Vec<MemberId>, Vec<MemberId>)) -> Option<Self> {
-        let version = machine.origin.filter(|origin| !origin.is_taken_over)?.version;
-        if machine.is_unfinished() || voters.is_empty() || version < EtcdVersion::V3_4 {
+    pub(crate) fn begin(machine: &mut Machine, configuration: Configuration) -> Option<Self> {
+        let version = trial_version(machine)?;
+        if machine.is_unfinished() || configuration.0.is_empty() {
             return None;
         }
 
         let marker = SnapshotMarker { index: machine.applied, term: machine.applied_term };
+        let database = machine.mvcc.begin_checkpoint(marker.index, cluster_items(machine, &configuration, version));
+        let (voters, learners) = configuration;
         let snapshot = EtcdSnapshot { marker, voters, learners, store: Vec::new() };
-        let database = machine.mvcc.begin_checkpoint(marker.index, cluster_items(machine, &snapshot, version));
 
         let mut writer = StoreWriter::begin(&machine.store);
         write_cluster(&machine.members, version, &mut writer);
@@ -140,7 +158,7 @@ fn first_child(directory: NodeRef<'_>) -> Option<NodeId> {
     directory.children().next().map(|child| child.id())
 }
 
-fn cluster_items(machine: &Machine, snapshot: &EtcdSnapshot, version: EtcdVersion) -> ClusterItems {
+fn cluster_items(machine: &Machine, (voters, learners): &Configuration, version: EtcdVersion) -> ClusterItems {
     let mut items = ClusterItems::default();
     items.cluster.push((name::CLUSTER_VERSION.into(), format!("{version}.0").into()));
     items.removed.extend(machine.members.removed().map(|id| (hex(id).into(), "removed".into())));
@@ -164,9 +182,9 @@ fn cluster_items(machine: &Machine, snapshot: &EtcdSnapshot, version: EtcdVersio
 
     // An older etcd wouldn't update these items, and a newer one would trust them after an upgrade.
     if version >= EtcdVersion::V3_5 {
-        let configuration = json!({ "voters": snapshot.voters, "learners": snapshot.learners, "auto_leave": false });
+        let configuration = json!({ "voters": voters, "learners": learners, "auto_leave": false });
         items.meta.push((name::CONF_STATE.into(), configuration.to_string().into()));
-        items.meta.push((name::TERM.into(), snapshot.marker.term.get().to_be_bytes().into()));
+        items.meta.push((name::TERM.into(), machine.applied_term.get().to_be_bytes().into()));
         items.keeps_deletions = true;
     }
     if version >= EtcdVersion::V3_6 {

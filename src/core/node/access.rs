@@ -17,7 +17,7 @@ use super::{ComparisonPolicy, Node, NodeConfig, memory};
 use crate::cluster::cluster_version;
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::disk::log_manager::Admission;
-use crate::etcd::checkpoint::Checkpoint;
+use crate::etcd::checkpoint::{Checkpoint, begin_download};
 use crate::etcd::checks::{Facts, Finding};
 use crate::etcd::encode::logs_passwords;
 use crate::etcd::hash_check::Occasion;
@@ -33,7 +33,7 @@ use crate::state::erasure::Erasure;
 use crate::state::memory_quota::{FixedMemory, MemoryCapacity, MemoryNeed, MemoryQuota};
 use crate::v2::Store;
 use crate::v2::auth::V2Auth;
-use crate::v3::{HashReader, KeyValue, LeaseRenewal, Mvcc, Rejection};
+use crate::v3::{Export, HashReader, KeyValue, LeaseRenewal, Mvcc, Rejection};
 
 /// Settings.
 impl Node {
@@ -527,6 +527,13 @@ impl Node {
     pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
         let configuration = self.configuration();
         if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.shared.machine, configuration) } else { None }
+    }
+
+    /// Starts the file of `snapshot save`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn begin_download(&self) -> Export {
+        begin_download(&self.shared.machine, &self.configuration())
     }
 
     /// Checks the revisions of the outermost reads of a transaction. Before 3.7, etcd would apply its writes although a read fails.

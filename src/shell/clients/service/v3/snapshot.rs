@@ -24,9 +24,7 @@ pub fn serve(calls: &mut Calls, id: CallId) -> CallResult {
         return Err(status::TOO_MANY_REQUESTS);
     }
 
-    let node = calls.front.member.node.borrow();
-    let Some(export) = node.mvcc().begin_export(node.applied(), node.term()) else { return Ok(Next::AfterRoom) };
-    drop(node);
+    let export = calls.front.member.node.borrow().begin_download();
     calls.begin_long_later(id, Box::new(Exporting { export, hash: Sha256::new(), left: 0, blob: Vec::new() }));
     Ok(Next::Served)
 }
