@@ -1,6 +1,7 @@
 //! Writes the state after one entry in etcd's formats, in slices while the state continues to change. With such a checkpoint,
 //! etcd doesn't need its log up to that entry.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringd_storage::etcd::schema::{name, push_alarm};
@@ -8,10 +9,10 @@ use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::origin::EtcdVersion;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::store_json::StoreWriter;
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Member, Membership};
 use crate::state::machine::Machine;
 use crate::step::Step;
 use crate::v2::auth::V2Auth;
@@ -164,14 +165,9 @@ fn cluster_items(machine: &Machine, (voters, learners): &Configuration, version:
     items.removed.extend(machine.members.removed().map(|id| (hex(id).into(), "removed".into())));
 
     for member in machine.members.iter() {
-        let json = json!({
-            "id": member.id.get(),
-            "peerURLs": member.peer_urls,
-            "isLearner": machine.members.stays_learner(member.id),
-            "name": member.name,
-            "clientURLs": member.client_urls,
-        });
-        items.members.push((hex(member.id).into(), json.to_string().into()));
+        let ([urls, role], [name, clients]) = attributes(&machine.members, member);
+        let json = object(&[("id", json!(member.id.get())), urls, role, name, clients]);
+        items.members.push((hex(member.id).into(), json.into()));
     }
 
     for alarm in machine.alarms.iter() {
@@ -182,8 +178,9 @@ fn cluster_items(machine: &Machine, (voters, learners): &Configuration, version:
 
     // An older etcd wouldn't update these items, and a newer one would trust them after an upgrade.
     if version >= EtcdVersion::V3_5 {
-        let configuration = json!({ "voters": voters, "learners": learners, "auto_leave": false });
-        items.meta.push((name::CONF_STATE.into(), configuration.to_string().into()));
+        let [voters, learners] = [voters, learners].map(BTreeSet::from_iter);
+        let fields = [("voters", json!(voters)), ("learners", json!(learners)), ("auto_leave", json!(false))];
+        items.meta.push((name::CONF_STATE.into(), object(&fields).into()));
         items.meta.push((name::TERM.into(), machine.applied_term.get().to_be_bytes().into()));
         items.keeps_deletions = true;
     }
@@ -191,6 +188,23 @@ fn cluster_items(machine: &Machine, (voters, learners): &Configuration, version:
         items.meta.push((name::STORAGE_VERSION.into(), format!("{version}.0").into()));
     }
     items
+}
+
+type Field = (&'static str, Value);
+
+/// The attributes of a member for raft, and those that it publishes.
+fn attributes(members: &Membership, member: &Member) -> ([Field; 2], [Field; 2]) {
+    (
+        [("peerURLs", json!(member.peer_urls)), ("isLearner", json!(members.stays_learner(member.id).then_some(true)))],
+        [("name", json!(member.name)), ("clientURLs", json!(member.client_urls))],
+    )
+}
+
+/// A JSON object as etcd writes it: in this order, and without empty fields.
+fn object(fields: &[Field]) -> String {
+    let present = fields.iter().filter(|(_, value)| ![Value::Null, json!(""), json!([])].contains(value));
+    let fields: Vec<_> = present.map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    format!("{{{}}}", fields.join(","))
 }
 
 fn hex(id: MemberId) -> String {
@@ -204,11 +218,10 @@ fn write_cluster(members: &Membership, version: EtcdVersion, writer: &mut StoreW
     writer.internal("/0/members", None);
     for member in members.iter() {
         let path = format!("/0/members/{}", hex(member.id));
-        let for_raft = json!({ "peerURLs": member.peer_urls, "isLearner": members.stays_learner(member.id) });
-        let published = json!({ "name": member.name, "clientURLs": member.client_urls });
+        let (for_raft, published) = attributes(members, member);
         writer.internal(&path, None);
-        writer.internal(&format!("{path}/raftAttributes"), Some(&for_raft.to_string()));
-        writer.internal(&format!("{path}/attributes"), Some(&published.to_string()));
+        writer.internal(&format!("{path}/raftAttributes"), Some(&object(&for_raft)));
+        writer.internal(&format!("{path}/attributes"), Some(&object(&published)));
         writer.end_directory();
     }
     writer.end_directory();
