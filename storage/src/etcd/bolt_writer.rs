@@ -19,6 +19,11 @@ use super::bolt::{
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 /// bbolt merges a page that has become too small with its neighbor, and panics if there is none.
 const CHILDREN_MIN: usize = 2;
+/// bbolt's leaves have at least this many items, so that long ones share their last page.
+const ITEMS_MIN: usize = 2;
+/// At most this fraction of a leaf is unused. etcd's quota counts the size of the file, and the leaves that bbolt has merged can be
+/// fuller than new ones.
+const UNUSED_DIVISOR: usize = 16;
 /// Replaces the page number of the list of free pages. bbolt then finds the free pages itself.
 const NO_FREE_LIST: u64 = u64::MAX;
 
@@ -44,15 +49,17 @@ impl PageBuilder {
         PAGE_HEAD_BYTES + self.elements.len() * ELEMENT_BYTES + self.bytes.len()
     }
 
-    /// Whether an item of this length should be added to the page. An item that is longer than a page gets its own pages.
-    const fn has_room(&self, more: usize) -> bool {
-        self.elements.is_empty() || self.length() + ELEMENT_BYTES + more <= PAGE_BYTES
+    /// Whether an item of this length should be added to a leaf. The leaf takes further pages instead of leaving much unused.
+    const fn takes_item(&self, more: usize) -> bool {
+        let size = self.length().next_multiple_of(PAGE_BYTES);
+        let unused = size - self.length();
+        self.elements.len() < ITEMS_MIN || ELEMENT_BYTES + more <= unused || unused > size / UNUSED_DIVISOR
     }
 
-    /// Like [`PageBuilder::has_room`] for a child of a branch page, but the lengths of keys count as even.
+    /// Whether a child fits into a branch page. The lengths of keys count as even.
     fn has_room_for_child(&self, key: &[u8]) -> bool {
         let odd_keys = self.elements.iter().filter(|element| element.key_length % 2 == 1).count();
-        self.has_room(odd_keys + key.len().next_multiple_of(2))
+        self.length() + ELEMENT_BYTES + odd_keys + key.len().next_multiple_of(2) <= PAGE_BYTES
     }
 
     fn push(&mut self, flags: u32, child: u64, key: &[u8], value: &[&[u8]]) {
@@ -127,7 +134,7 @@ impl BoltWriter {
 
     /// Adds an item to the current bucket. Its key must be greater than the previous one.
     pub fn put(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        if !self.levels[0].has_room(key.len() + value.len()) {
+        if !self.levels[0].takes_item(key.len() + value.len()) {
             self.end_page(0, out);
         }
         self.levels[0].push(0, 0, key, &[value]);

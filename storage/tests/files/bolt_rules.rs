@@ -14,8 +14,6 @@ const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 const META: u16 = 4;
 const NO_FREE_LIST: u64 = u64::MAX;
-/// A value that fills a leaf page.
-const VALUE: [u8; 3000] = [7; 3000];
 
 fn number<const N: usize>(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
@@ -136,14 +134,18 @@ fn check(bytes: &[u8]) -> usize {
 
 /// Writes a file with a small bucket, and a large one with this number of leaf pages.
 fn write(leaves: usize, key_bytes: usize) -> Vec<u8> {
+    // Two items fill a leaf, together with their elements and its header.
+    let least = key_bytes + 32;
+    let value = vec![0; least.next_multiple_of(PAGE / 2) - least];
+
     let (mut shape, mut bytes) = (Shape::default(), Vec::new());
     for _ in 0..2 {
         bytes.clear();
         let mut writer = BoltWriter::begin(shape, &mut bytes);
-        for leaf in 0..leaves {
+        for item in 0..2 * leaves {
             let mut key = vec![b'k'; key_bytes];
-            key[..8].copy_from_slice(&(leaf as u64).to_be_bytes());
-            writer.put(&key, &VALUE, &mut bytes);
+            key[..8].copy_from_slice(&(item as u64).to_be_bytes());
+            writer.put(&key, &value, &mut bytes);
         }
         writer.end_bucket(b"key", &mut bytes);
         writer.put(b"term", &[0; 8], &mut bytes);

@@ -135,8 +135,8 @@ proptest! {
 fn versions_with_damaged_values_are_exported_as_deletions() {
     const KEYS: usize = 120;
     const ROUNDS: usize = 3;
-    // Each version fills a page, so that there are several branch pages.
-    let value = |number: usize, round: usize| vec![round as u8; 3000 + number];
+    // Two versions fill a leaf, so that there are several branch pages.
+    let value = |number: usize, round: usize| vec![round as u8; 3880 + number];
     let revision = |number: usize, round: usize| (2 + round * KEYS + number) as i64;
     // All combinations of a version that a compaction has kept, an old one and the current one.
     let is_damaged = |number: usize, round: usize| number >> round & 1 == 1;

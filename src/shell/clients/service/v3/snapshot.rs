@@ -63,13 +63,14 @@ impl Exporting {
         }
 
         let version = node.borrow().cluster_version().to_owned();
-        while self.blob.len() >= BLOB_BYTES || (step.is_done() && !self.blob.is_empty()) {
-            let rest = self.blob.split_off(self.blob.len().min(BLOB_BYTES));
-            let part = std::mem::replace(&mut self.blob, rest);
-            self.hash.update(&part);
+        let ready = if step.is_done() { self.blob.len() } else { self.blob.len() / BLOB_BYTES * BLOB_BYTES };
+        for part in self.blob[..ready].chunks(BLOB_BYTES) {
+            self.hash.update(part);
             self.left -= part.len() as u64;
-            calls.send(id, out, |out| push_snapshot(out, self.left, part, &version));
+            calls.send(id, out, |out| push_snapshot(out, self.left, part.to_vec(), &version));
         }
+        self.blob = self.blob.split_off(ready);
+
         if step.is_done() {
             let hash = self.hash.finalize();
             calls.send(id, out, |out| push_snapshot(out, 0, hash.to_vec(), &version));
