@@ -24,7 +24,6 @@ const VERDICT_LIMIT: Duration = Duration::from_secs(600);
 /// # Errors
 /// The reason why the member hasn't got the snapshot.
 pub async fn send(streams: &PeerStreams, peer: &Peer, message: &PeerMessage) -> io::Result<u64> {
-    let (mut stream, url) = connect(streams, peer).await?;
     let mut checkpoint = {
         let mut node = streams.member.node.borrow_mut();
         if node.term().get() != message.term {
@@ -33,9 +32,9 @@ pub async fn send(streams: &PeerStreams, peer: &Peer, message: &PeerMessage) -> 
         node.begin_checkpoint().ok_or_else(|| io::Error::other("no checkpoint can begin now"))?
     };
 
-    let sent = send_request(streams, (&mut stream, &url), message, &mut checkpoint).await;
+    let sent = send_request(streams, peer, message, &mut checkpoint).await;
     checkpoint.end(streams.member.node.borrow_mut().store_mut());
-    let bytes = sent?;
+    let (mut stream, bytes) = sent?;
 
     let response = transfer::limited(VERDICT_LIMIT, http_client::exchange(&mut stream, b"0\r\n\r\n")).await?;
     match response.head.status {
@@ -55,29 +54,31 @@ async fn connect(streams: &PeerStreams, peer: &Peer) -> io::Result<(Stream, Url)
     Err(failure)
 }
 
-/// Sends everything except the last, empty chunk.
+/// Sends everything except the last, empty chunk. Returns the connection and the size of the database.
 async fn send_request(
     streams: &PeerStreams,
-    (stream, url): (&mut Stream, &Url),
+    peer: &Peer,
     message: &PeerMessage,
     checkpoint: &mut Checkpoint,
-) -> io::Result<u64> {
-    let (mut out, mut sent) = (introduction(streams).post_snapshot(&url.host_port()), 0);
-    loop {
-        let (part, step) = next_part(&streams.member, checkpoint).await.map_err(io::Error::other)?;
-        if sent == 0 {
-            let mut first = Vec::new();
-            push_snapshot(&mut first, message, &checkpoint.snapshot().encode());
-            push_chunk(&mut out, &first);
-        }
+) -> io::Result<(Stream, u64)> {
+    // The first part follows a pass through all keys, and etcd closes a connection that is silent for five seconds.
+    let (mut part, mut step) = next_part(&streams.member, checkpoint).await.map_err(io::Error::other)?;
+    let mut head = Vec::new();
+    push_snapshot(&mut head, message, &checkpoint.snapshot().encode());
 
+    let (mut stream, url) = connect(streams, peer).await?;
+    let (mut out, mut sent) = (introduction(streams).post_snapshot(&url.host_port()), 0);
+    push_chunk(&mut out, &head);
+    loop {
         push_chunk(&mut out, &part);
-        transfer::send_within(Some(STALL_LIMIT), stream, &out).await?;
+        transfer::send_within(Some(STALL_LIMIT), &mut stream, &out).await?;
         out.clear();
         sent += part.len() as u64;
         if step.is_done() {
-            return Ok(sent);
+            return Ok((stream, sent));
         }
+
+        (part, step) = next_part(&streams.member, checkpoint).await.map_err(io::Error::other)?;
     }
 }
 
