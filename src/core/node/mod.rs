@@ -483,6 +483,7 @@ impl Node {
         if machine.origin.is_some() {
             self.trial.update_stage(machine, &mut self.comparison, &mut effects.notices);
             self.trial.fence(&mut self.shared, effects, earlier);
+            self.trial.record_commit(&mut self.shared, &mut effects.appends, earlier.0);
         }
         for (context, index) in processed? {
             self.reads.confirmed(&context, index);

@@ -27,7 +27,7 @@ use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::{is_for_etcd, is_takeover};
 use crate::event::{ClientToken, Standing};
 use crate::outcome::ProposalFailure;
-use crate::raft::entries::position_of;
+use crate::raft::entries::{Append, position_of};
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::raft_log::RaftLog;
 use crate::raft::replica::handover::Handover;
@@ -87,6 +87,8 @@ pub(super) struct Trial {
     takeover: Option<LogPosition>,
     /// The ticks within the last election timeout at which the leader has changed.
     leader_changes: BTreeSet<u64>,
+    /// The last tick at which the commit index was appended to the log.
+    commit_recorded_at: u64,
 }
 
 impl Trial {
@@ -278,6 +280,21 @@ impl Trial {
             if self.stage == Stage::Differs && self.should_report_lag(shared.tick) {
                 effects.notices.push(Notice::SnapshotWithheld { member });
             }
+        }
+    }
+
+    /// Keeps the commit index in the log current, because `etcd --force-new-cluster` drops all entries after it. Raft has just added
+    /// the appends from `first` on.
+    pub(super) fn record_commit(&mut self, shared: &mut Shared, appends: &mut Vec<Append>, first: usize) {
+        if self.has_takeover(&shared.replica) {
+            return;
+        }
+
+        if let Some(append) = appends[first..].last_mut() {
+            shared.replica.commit_if_alone(append);
+        } else if std::mem::replace(&mut self.commit_recorded_at, shared.tick) != shared.tick {
+            // A sync after each commit would delay the next write.
+            appends.extend(shared.replica.take_pending_hard_state());
         }
     }
 

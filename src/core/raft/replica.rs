@@ -730,6 +730,17 @@ impl Replica {
         })
     }
 
+    /// Lets the hard state of the newest append commit its entries, if they only have to become durable on this member.
+    pub(crate) fn commit_if_alone(&self, append: &mut Append) {
+        if let Some(last) = append.entries.last()
+            && self.is_leader()
+            && self.is_only_voter(self.id())
+            && !self.change_is_pending()
+        {
+            append.hard_state = Some(HardState { commit: last.index, ..self.raw.raft.hard_state() });
+        }
+    }
+
     pub(crate) fn id(&self) -> MemberId {
         MemberId::new(self.raw.raft.id)
     }

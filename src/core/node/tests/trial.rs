@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
-use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::v3::{Put, Write};
 use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord as V3Permission};
 use ringd_storage::payload::{AlarmKind, AlarmRecord, AuthWrite, PermissionRecord, RoleRecord};
 
@@ -27,11 +27,20 @@ fn id(node: usize) -> MemberId {
     MemberId::new(node as u64 + 1)
 }
 
+fn manual() -> TakeoverPolicy {
+    TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() }
+}
+
 impl TestCluster {
     /// Creates a trial that has elected node 0.
     fn in_trial(programs: &[Program]) -> Self {
+        Self::with_policy(programs, TakeoverPolicy::default())
+    }
+
+    fn with_policy(programs: &[Program], policy: TakeoverPolicy) -> Self {
         let mut cluster = Self::new(programs.len() as u64);
         (0..programs.len()).for_each(|node| cluster.restart_in_trial(node, false));
+        (0..programs.len()).for_each(|node| cluster.set_policy(node, policy));
         cluster.report_programs(programs);
 
         cluster.run();
@@ -126,6 +135,20 @@ fn a_trial_has_only_entries_that_etcd_can_read() {
 }
 
 #[test]
+fn the_log_commits_a_write_after_a_tick_and_that_of_an_only_voter_at_once() {
+    for (programs, ticks) in [(&[Etcd, Ringd, Ringd][..], 2), (&[Ringd], 0)] {
+        let mut cluster = TestCluster::with_policy(programs, manual());
+        let put = Write::Put(Put::new(b"a", b""));
+        cluster.input(0, Input::Propose { token: token(1), command: Command::V3(put) });
+        cluster.run();
+        assert_eq!(cluster.nodes[0].mvcc().keys(), 1);
+
+        cluster.tick(ticks);
+        assert!(cluster.disks.iter().all(|disk| disk.hard_state.commit == cluster.nodes[0].applied()), "{programs:?}");
+    }
+}
+
+#[test]
 fn a_member_that_returns_to_etcd_no_longer_limits_the_memory() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.input(1, Input::PeerCapacity { member: id(2), bytes: 1000 });
@@ -169,9 +192,9 @@ fn the_takeover_waits_until_the_last_member_runs_ringd() {
 
 #[test]
 fn one_manual_member_keeps_the_trial_until_the_operator_asks() {
-    for manual in [0, 2] {
+    for node in [0, 2] {
         let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
-        cluster.set_policy(manual, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
+        cluster.set_policy(node, manual());
         assert_eq!(cluster.take_over(1, &[Check::Etcd]), [Check::Etcd]);
 
         cluster.report_programs(&[Ringd; 3]);
@@ -261,7 +284,7 @@ fn counters_and_orders_in_which_etcd_members_differ_become_equal() {
 #[test]
 fn snapshots_wait_for_the_repetition_of_a_round_that_one_has_spoiled() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
-    cluster.set_policy(0, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
+    cluster.set_policy(0, manual());
     cluster.report_programs(&[Ringd; 3]);
     cluster.nodes[1].start_snapshot(SnapshotKind::Full, &mut cluster.effects[1]);
     cluster.input(0, Input::RunChecks { request: None, client: Bytes::new() });
@@ -479,7 +502,7 @@ fn a_checkpoint_needs_an_equal_hash_of_its_own_comparison() {
 #[test]
 fn without_etcd_a_checkpoint_needs_the_state_of_a_majority() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
-    (0..3).for_each(|node| cluster.set_policy(node, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() }));
+    (0..3).for_each(|node| cluster.set_policy(node, manual()));
     cluster.nodes[2].mvcc_mut().auth_mut().apply_from_etcd(&Change::AddRole { name: "r" }, UnixNanos::ZERO).unwrap();
     cluster.report_programs(&[Ringd; 3]);
 

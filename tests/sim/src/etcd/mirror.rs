@@ -67,7 +67,9 @@ impl Simulation {
         write.entries.iter().for_each(|entry| log.append(entry_from_record(entry.as_ref())));
         if let Some(new) = write.hard_state {
             let state = &mut log.hard_state;
-            (state.term, state.vote, state.commit) = (new.term.get(), new.vote.get(), new.commit.get());
+            (state.term, state.vote) = (new.term.get(), new.vote.get());
+            // As in the writer of etcd's log.
+            state.commit = state.commit.max(new.commit.get());
         }
 
         // After a torn write, the reader of the directory takes the term from the last entry.
