@@ -25,6 +25,8 @@ use crate::state::machine::Machine;
 
 /// After a round with a failure, the leader waits for this many election timeouts and this many times the time of its hash.
 const RETRY_FACTOR: u64 = 10;
+/// Other members may need this many times as long for their hashes.
+const SLOWER_FACTOR: u64 = 3;
 
 /// The settings on which the checks and the takeover depend.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +89,14 @@ impl Round {
 
     fn was_busy(&self) -> bool {
         self.reports.values().any(|report| report.hash.is_none())
+    }
+
+    /// The number of voters that have reported the state of this member, and of all voters.
+    fn agreement(&self, shared: &Shared) -> (usize, usize) {
+        let hash = |id| self.reports.get(&id).and_then(|report| report.hash);
+        let own = hash(shared.config.id);
+        let agreeing = shared.replica.voters().filter(|id| own.is_some() && hash(*id) == own);
+        (agreeing.count(), shared.replica.voters().count())
     }
 
     /// Names the members by their states, if these differ.
@@ -182,27 +192,22 @@ impl Takeover {
         let named = |finding: Finding| finding.check.fails(format!("{own_name}: {}", finding.text));
         findings.extend(self.own_findings(view).into_iter().map(named));
 
-        let count = |condition: &dyn Fn(MemberId, &Report) -> bool| {
-            shared
-                .replica
-                .voters()
-                .filter(|id| round.reports.get(id).is_some_and(|report| condition(*id, report)))
-                .count()
+        let is_right = |id: &MemberId| {
+            let report = round.reports.get(id);
+            report.is_some_and(|report| !report.failed.contains(Check::Hash)) && view.trial.runs_ringd(*id, shared)
         };
-        let voters = shared.replica.voters().count();
-        let right = count(&|id, report| !report.failed.contains(Check::Hash) && view.trial.runs_ringd(id, shared));
+        let (right, voters) = (shared.replica.voters().filter(is_right).count(), shared.replica.voters().count());
         if 2 * right <= voters {
             findings.push(Check::Majority.fails(format!("this holds for {right} of {voters} voters")));
         }
 
-        let own_hash = round.reports.get(&own).and_then(|report| report.hash);
         Some(RoundResult {
             index: round.index,
             request: round.request,
             findings,
             is_manual: self.policy.is_manual || round.is_manual(shared),
             was_busy: round.was_busy(),
-            agreement: (count(&|_, report| own_hash.is_some() && report.hash == own_hash), voters),
+            agreement: round.agreement(shared),
         })
     }
 }
@@ -291,10 +296,17 @@ impl Takeover {
             let report = Report { hash, failed, is_manual: self.policy.is_manual };
             shared.propose(Command::Etcd(&CheckStep::Report { round: index, report }.encode()));
 
-            // Other members may be several times slower.
             let round = self.running.as_mut().expect("the round runs");
             round.hash_ticks = shared.tick - round.began;
-            round.end = shared.tick + shared.config.request_timeout_ticks + 3 * round.hash_ticks;
+            round.end = shared.tick + shared.config.request_timeout_ticks + SLOWER_FACTOR * round.hash_ticks;
+        }
+
+        // Checkpoints wait for these rounds, and only need a majority.
+        if let Some(round) = self.running.as_mut().filter(|round| round.request.is_none())
+            && let (agreeing, voters) = round.agreement(shared)
+            && 2 * agreeing > voters
+        {
+            round.end = round.end.min(shared.tick + shared.election_ticks() + SLOWER_FACTOR * round.hash_ticks);
         }
         self.end_round_if_complete(shared.tick);
         std::mem::take(&mut self.has_result)

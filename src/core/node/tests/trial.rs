@@ -242,6 +242,17 @@ fn the_wait_for_a_missing_report_does_not_delay_the_next_round() {
 }
 
 #[test]
+fn a_majority_ends_a_round_unless_the_operator_requests_the_takeover() {
+    for request in [None, Some(Checks::default())] {
+        let mut cluster = TestCluster::with_policy(&[Ringd; 3], manual());
+        cluster.isolated = vec![2];
+        cluster.input(0, Input::RunChecks { request, client: Bytes::new() });
+        cluster.tick(15);
+        assert_eq!(cluster.nodes[0].check_result().map(|result| result.agreement), request.is_none().then_some((2, 3)));
+    }
+}
+
+#[test]
 fn different_states_keep_the_trial_also_after_a_restart() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.nodes[2].mvcc_mut().auth_mut().apply_from_etcd(&Change::AddRole { name: "r" }, UnixNanos::ZERO).unwrap();
