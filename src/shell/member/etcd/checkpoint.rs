@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures_lite::future::or;
 use glommio::timer::Timer;
 use ringd_storage::etcd::trial_files::NewDatabase;
 
@@ -17,6 +18,7 @@ use crate::core::node::etcd_check::{EtcdCheck, EtcdLog};
 use crate::core::step::Step;
 use crate::core::v3::Replaced;
 use crate::shell::host::clock;
+use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
 use crate::shell::net::tls::files::TlsContext;
 
@@ -40,12 +42,15 @@ pub struct Requests {
     served: Cell<u64>,
     /// The number of failed attempts.
     failures: Cell<u64>,
+    /// Ends the pause after failed attempts.
+    added: Notify,
 }
 
 /// Waits for a checkpoint that begins after this call, unless the way back is closed. Returns false if there is none.
 pub async fn request(member: &LocalMember) -> bool {
     let (mirror, requests) = (&member.disk.mirror, &member.disk.mirror.requests);
     requests.made.update(|made| made + 1);
+    requests.added.notify();
 
     let (number, failures_max) = (requests.made.get(), requests.failures.get() + ATTEMPTS_PER_REQUEST);
     while requests.served.get() < number && mirror.is_active() {
@@ -70,13 +75,13 @@ pub async fn run(member: Rc<LocalMember>, tls: Rc<TlsContext>, snapshot_count: u
     let comparer = Comparer::new(Rc::clone(&member), tls);
     let mut checkpoints = Checkpoints { member: Rc::clone(&member), comparer, snapshot_count, outdated_since: None };
     let (mut pause, mut quiet_since) = (PAUSE, clock::monotonic());
+    let requests = &member.disk.mirror.requests;
 
     while member.node.borrow().stage() == Stage::Trial {
         checkpoints.comparer.follow_etcd().await;
         match checkpoints.attempt().await {
             Ok(()) => (pause, quiet_since) = (PAUSE, clock::monotonic()),
             Err(reason) => {
-                let requests = &member.disk.mirror.requests;
                 requests.failures.update(|failures| failures + 1);
                 pause = PAUSE_MAX.min(2 * pause);
                 if quiet_since.elapsed() >= WARNING_INTERVAL || requests.served < requests.made {
@@ -87,7 +92,16 @@ pub async fn run(member: Rc<LocalMember>, tls: Rc<TlsContext>, snapshot_count: u
                 }
             }
         }
-        Timer::new(pause).await;
+
+        let after_request = async {
+            requests.added.wait().await;
+            PAUSE
+        };
+        let unchanged = async {
+            Timer::new(pause).await;
+            pause
+        };
+        pause = or(after_request, unchanged).await;
     }
     member.node.borrow_mut().take_compaction_hash(false);
 }
