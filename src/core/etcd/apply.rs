@@ -54,7 +54,7 @@ pub struct EtcdRules {
     pub disputed: RaftIndex,
     /// The last entry that has changed what etcd keeps in its database.
     pub(crate) changed: RaftIndex,
-    /// Whether each compaction begins `Machine::compaction_hash`.
+    /// Whether the hash at the revision of each compaction is kept.
     pub(crate) hashes_compactions: bool,
     /// Why the state can't follow etcd's any more. Taken by the node.
     pub(crate) differs: Option<String>,

@@ -7,11 +7,17 @@
 //! compaction, which costs it nothing. The member asks for that of the compaction before the last one: the last one may still be
 //! running, in which case etcd would read its database instead.
 
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
+use ringd_storage::payload::origin::EtcdVersion;
 use serde_json::Value;
 
 use crate::state::machine::Machine;
 use crate::v3::{HashReader, KeySpaceHash, Mvcc};
+
+/// The first release that stores the hashes of compactions.
+#[doc(hidden)]
+pub const STORES_HASHES: EtcdRelease = EtcdRelease::new(EtcdVersion::V3_5, 5);
 
 /// A single mismatch doesn't count, because etcd's hash isn't atomic with its compactions.
 const MISMATCHES_MIN: usize = 2;

@@ -20,7 +20,7 @@ use crate::disk::log_manager::Admission;
 use crate::etcd::checkpoint::{Checkpoint, begin_download};
 use crate::etcd::checks::{Facts, Finding};
 use crate::etcd::encode::logs_passwords;
-use crate::etcd::hash_check::Occasion;
+use crate::etcd::hash_check::{Occasion, STORES_HASHES};
 use crate::etcd::trial::{Program, Stage};
 use crate::event::Standing;
 use crate::history::notes::{NoteBatch, NoteTaker};
@@ -33,7 +33,7 @@ use crate::state::erasure::Erasure;
 use crate::state::memory_quota::{FixedMemory, MemoryCapacity, MemoryNeed, MemoryQuota};
 use crate::v2::Store;
 use crate::v2::auth::V2Auth;
-use crate::v3::{Export, HashReader, KeyValue, LeaseRenewal, Mvcc, Rejection};
+use crate::v3::{Export, KeyValue, LeaseRenewal, Mvcc, Rejection};
 
 /// Settings.
 impl Node {
@@ -511,11 +511,19 @@ impl Node {
         self.shared.machine.etcd.changed
     }
 
-    /// Takes the unfinished hash that etcd stores with the last compaction. `wants_more` tells whether later compactions begin one.
+    /// Lets compactions wait for their hashes while the trial lasts and etcd would store these. The caller computes
+    /// [`Mvcc::deferred_hashes`], and repeats this call.
     #[doc(hidden)]
-    pub const fn take_compaction_hash(&mut self, wants_more: bool) -> Option<HashReader> {
-        self.shared.machine.etcd.hashes_compactions = wants_more;
-        self.shared.machine.compaction_hash.take()
+    pub fn follow_stored_hashes(&mut self) {
+        let is_in_trial = self.stage() == Stage::Trial;
+        let machine = &mut self.shared.machine;
+        let by_version = machine.origin.is_some_and(|origin| origin.version >= STORES_HASHES.version);
+
+        machine.etcd.hashes_compactions =
+            is_in_trial && machine.etcd.release.map_or(by_version, |known| known >= STORES_HASHES);
+        if !machine.etcd.hashes_compactions {
+            machine.mvcc.forget_deferred_hashes();
+        }
     }
 
     #[must_use]

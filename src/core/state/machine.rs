@@ -36,7 +36,7 @@ use crate::raft::replica::Replica;
 use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, Store};
 use crate::v3::auth::AccessRequest;
-use crate::v3::{ApplyContext, HashReader, KeyValue, Mvcc, NeededValues, WithoutValue};
+use crate::v3::{ApplyContext, KeyValue, Mvcc, NeededValues, WithoutValue};
 
 /// The state as of the last applied entry.
 pub struct Machine {
@@ -72,8 +72,6 @@ pub struct Machine {
     compared: NeededValues,
     /// `None` unless the member has a change index.
     pub(crate) notes: Option<NoteTaker>,
-    /// The hash that etcd stores with the last compaction. It keeps the compacted versions until the shell has completed it.
-    pub(crate) compaction_hash: Option<HashReader>,
 
     // Only the released `Machine::apply` in `compat.rs` uses the fields below.
     /// The last membership change of this member's clients that was applied or rejected.
@@ -149,7 +147,6 @@ impl Machine {
             unfinished: None,
             compared: NeededValues::default(),
             notes: None,
-            compaction_hash: None,
         }
     }
 

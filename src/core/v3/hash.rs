@@ -65,7 +65,9 @@ impl Mvcc {
     pub fn begin_hash(&self, revision: i64) -> Result<HashReader, Rejection> {
         let asked = u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Revision::new);
         let known = asked.and_then(|revision| self.hashes.borrow().of_compaction(revision));
-        if known.is_none() && asked.is_some_and(|revision| revision < self.compacted) {
+        let deferred = self.hashes.borrow().deferred().find(|(revision, _)| Some(*revision) == asked);
+        let compacted = deferred.map_or(self.compacted, |(_, before)| before);
+        if known.is_none() && asked.is_some_and(|revision| revision < compacted) {
             return Err(Rejection::Compacted);
         }
         if asked.is_some_and(|revision| revision > self.revision) {
@@ -75,7 +77,7 @@ impl Mvcc {
         let (found, stage, keys) = match known {
             Some(known) => (KeySpaceHash { revision: self.revision, ..known }, HashStage::Done, 0),
             None => {
-                let (revision, compacted) = (self.revision, self.compacted);
+                let revision = self.revision;
                 let start =
                     KeySpaceHash { hash: crc32c::crc32c(b"key"), revision, upto: asked.unwrap_or(revision), compacted };
                 if compacted == Revision::ZERO {
@@ -89,7 +91,7 @@ impl Mvcc {
             asked: revision,
             found,
             era: self.era,
-            hold: self.versions.holds.hold(self.compacted, Holder::Read),
+            hold: self.versions.holds.hold(compacted, Holder::Read),
             has_keys: false,
             ignores_keys: false,
             // Allocated at once, to avoid copying during growth.
@@ -97,6 +99,25 @@ impl Mvcc {
             stage,
             needed: NeededValues::default(),
         })
+    }
+
+    /// Precedes a compaction, and keeps its versions until the hash at its revision is computed.
+    pub(crate) fn defer_hash(&mut self, compaction: i64) {
+        let revision = Revision::new(u64::try_from(compaction).unwrap_or_default());
+        if self.compacted < revision && revision <= self.revision {
+            self.hashes.get_mut().defer(revision, self.versions.holds.hold(self.compacted, Holder::DeferredHash));
+        }
+    }
+
+    /// The revisions of the compactions that wait for their hashes, the oldest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deferred_hashes(&self) -> Vec<Revision> {
+        self.hashes.borrow().deferred().map(|(revision, _)| revision).collect()
+    }
+
+    pub(crate) fn forget_deferred_hashes(&mut self) {
+        self.hashes.get_mut().forget_deferred();
     }
 }
 
@@ -145,8 +166,10 @@ impl HashReader {
                 HashStage::Log(at) => {
                     let id = (*at < store.versions.log_end()).then(|| store.versions.logged(*at));
                     let Some(id) = id.filter(|id| store.versions[*id].revision <= self.found.upto) else {
-                        if self.found.compacted == store.compacted && !self.ignores_keys {
-                            store.hashes.borrow_mut().add(self.found);
+                        match self.found.compacted == store.compacted {
+                            _ if self.ignores_keys => {}
+                            true => store.hashes.borrow_mut().add(self.found),
+                            false => store.hashes.borrow_mut().add_late(self.found),
                         }
                         return Ok(Some(self.found));
                     };

@@ -33,6 +33,8 @@ pub(super) enum Holder {
     Download,
     /// An export of the member itself.
     Checkpoint,
+    /// The hash of a compaction, which is computed later.
+    DeferredHash,
 }
 
 impl Holder {
@@ -40,8 +42,8 @@ impl Holder {
     pub(super) const fn time_max(self, is_urgent: bool) -> Duration {
         match self {
             Self::Response | Self::Download if is_urgent => URGENT_RESPONSE_TIME_MAX,
-            Self::Read | Self::Response => Duration::from_secs(300),
-            Self::Stream | Self::Watcher if is_urgent => URGENT_TIME_MAX,
+            Self::Stream | Self::Watcher | Self::DeferredHash if is_urgent => URGENT_TIME_MAX,
+            Self::Read | Self::Response | Self::DeferredHash => Duration::from_secs(300),
             Self::Stream => Duration::from_secs(30),
             Self::Watcher => Duration::from_secs(10),
             Self::Download | Self::Checkpoint => Duration::MAX,

@@ -2,10 +2,13 @@
 //!
 //! A compaction changes the hash at its revision. Since version 3.5, etcd computes the old hash in each compaction and
 //! returns it afterwards. That would read all values, so a member only remembers a hash that a client has requested before.
+//! In a trial, it keeps the compacted versions until it has computed that hash, too.
 
 use std::collections::VecDeque;
 
 use ringd_storage::ids::Revision;
+
+use super::holds::Hold;
 
 /// Number of remembered hashes of compactions, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
@@ -31,6 +34,8 @@ pub(super) struct KnownHashes {
     recent: VecDeque<KeySpaceHash>,
     /// The hashes at the revisions of compactions, from before these compactions.
     of_compactions: VecDeque<KeySpaceHash>,
+    /// The compactions whose hashes are still to be computed. Each holds the revision of the compaction before it.
+    deferred: VecDeque<(Revision, Hold)>,
 }
 
 impl KnownHashes {
@@ -49,7 +54,36 @@ impl KnownHashes {
 
     /// Keeps the hash at the revision of a new compaction, and forgets the other recent ones.
     pub(super) fn compact(&mut self, revision: Revision) {
-        self.of_compactions.extend(self.recent.drain(..).find(|known| known.upto == revision));
+        let known = self.recent.drain(..).find(|known| known.upto == revision);
+        known.into_iter().for_each(|hash| self.add_of_compaction(hash));
+    }
+
+    pub(super) fn defer(&mut self, revision: Revision, hold: Hold) {
+        self.deferred.push_back((revision, hold));
+        if self.deferred.len() > COMPACTIONS_MAX {
+            self.deferred.pop_front();
+        }
+    }
+
+    /// The compactions whose hashes can still be computed, each with the revision of the compaction before it.
+    pub(super) fn deferred(&self) -> impl Iterator<Item = (Revision, Revision)> {
+        self.deferred.iter().filter(|(_, hold)| !hold.has_ended()).map(|(revision, hold)| (*revision, hold.revision))
+    }
+
+    pub(super) fn forget_deferred(&mut self) {
+        self.deferred.clear();
+    }
+
+    /// Keeps a hash from before the last compaction, if it is a deferred one.
+    pub(super) fn add_late(&mut self, hash: KeySpaceHash) {
+        if self.deferred.iter().any(|(revision, hold)| (*revision, hold.revision) == (hash.upto, hash.compacted)) {
+            self.add_of_compaction(hash);
+        }
+    }
+
+    fn add_of_compaction(&mut self, hash: KeySpaceHash) {
+        self.deferred.retain(|(revision, _)| *revision != hash.upto);
+        self.of_compactions.insert(self.of_compactions.partition_point(|known| known.upto < hash.upto), hash);
         if self.of_compactions.len() > COMPACTIONS_MAX {
             self.of_compactions.pop_front();
         }

@@ -27,11 +27,8 @@ impl Machine {
         let allowed = self.check_alarms(&write, envelope);
         let result = match allowed.and_then(|()| self.check_permissions(&write, by, envelope)) {
             Ok(()) => {
-                if let (Write::Compact { revision }, true) = (&write, self.etcd.hashes_compactions)
-                    && *revision > self.mvcc.compacted().get().cast_signed()
-                    && let Ok(reader) = self.mvcc.begin_hash(*revision)
-                {
-                    self.compaction_hash = Some(reader);
+                if let (Write::Compact { revision }, true) = (&write, self.etcd.hashes_compactions) {
+                    self.mvcc.defer_hash(*revision);
                 }
                 self.mvcc.apply_from_etcd(write, envelope.context)
             }

@@ -127,3 +127,25 @@ fn a_requested_hash_stays_the_same_when_its_revision_is_compacted() {
         assert_eq!(hashes(&mut store, &[*revision]), [*before]);
     }
 }
+
+#[test]
+fn deferred_hashes_are_those_from_before_their_compactions() {
+    let (mut eager, mut lazy, mut expected) = (Mvcc::new(1), Mvcc::new(1), Vec::new());
+    for revision in [3, 6, 9] {
+        for store in [&mut eager, &mut lazy] {
+            [b"a", b"b", b"a"].into_iter().for_each(|key| drop(apply(store, &Write::Put(Put::new(key, b"")))));
+        }
+        expected.insert(0, hashes(&mut eager, &[revision])[0]);
+        lazy.defer_hash(revision);
+        for store in [&mut eager, &mut lazy] {
+            apply(store, &Write::Compact { revision }).unwrap();
+            (0..10).for_each(|_| store.compact_some());
+        }
+    }
+
+    for _ in 0..2 {
+        assert_eq!(hashes(&mut lazy, &[9, 6, 3]), expected);
+        (0..10).for_each(|_| lazy.compact_some());
+        assert_eq!((lazy.versions(), lazy.deferred_hashes()), (eager.versions(), Vec::new()));
+    }
+}

@@ -103,7 +103,7 @@ pub async fn run(member: Rc<LocalMember>, tls: Rc<TlsContext>, snapshot_count: u
         };
         pause = or(after_request, unchanged).await;
     }
-    member.node.borrow_mut().take_compaction_hash(false);
+    member.node.borrow_mut().follow_stored_hashes();
 }
 
 impl Checkpoints {

@@ -8,12 +8,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 use glommio::timer::Timer;
-use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::Revision;
-use ringd_storage::payload::origin::EtcdVersion;
 
 use super::checks::run_round;
-use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
+use crate::core::etcd::hash_check::{EtcdHash, HashCheck, STORES_HASHES, Verdict};
 use crate::core::input::Input;
 use crate::core::node::etcd_check::{EtcdCheck, Evidence};
 use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
@@ -26,8 +24,6 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{dial, http_client, transfer};
 
-/// The first release that stores the hashes of compactions.
-const STORES_HASHES: EtcdRelease = EtcdRelease::new(EtcdVersion::V3_5, 5);
 /// The time that etcd gets for a stored hash, and that this member gets to reach etcd's revision.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The speed of a scan with a cold cache.
@@ -44,11 +40,20 @@ pub(super) struct Comparer {
     failures: usize,
     /// The earliest time for the next scan.
     next_scan: Instant,
+    /// The last compaction whose hash was attempted.
+    last_compaction: Revision,
 }
 
 impl Comparer {
     pub(super) fn new(member: Rc<LocalMember>, tls: Rc<TlsContext>) -> Self {
-        Self { member, tls, earlier: HashCheck::default(), failures: 0, next_scan: clock::monotonic() }
+        Self {
+            member,
+            tls,
+            earlier: HashCheck::default(),
+            failures: 0,
+            next_scan: clock::monotonic(),
+            last_compaction: Revision::ZERO,
+        }
     }
 
     /// The connected etcd members. The leader comes last, because a scan there delays the writes of all clients.
@@ -67,10 +72,8 @@ impl Comparer {
             member.disk.mirror.update_notes(move |notes, _| notes.release = release).await;
         }
 
-        let reader = member.node.borrow_mut().take_compaction_hash(release >= Some(STORES_HASHES));
-        if let Some(reader) = reader
-            && let Ok(newest) = complete(&member, reader).await
-            && let (Some(own), Some(peer)) = (self.earlier.compacted(newest), self.etcd_members().first())
+        if let Some(own) = self.hash_compactions().await.filter(|_| release >= Some(STORES_HASHES))
+            && let Some(peer) = self.etcd_members().first()
             && let Ok(etcd) = transfer::limited(TIMEOUT, self.ask_stored(peer, own.upto)).await
             && self.earlier.judge_stored(etcd, own, clock::now())
         {
@@ -81,6 +84,21 @@ impl Comparer {
                 peer.id
             );
         }
+    }
+
+    /// Computes the hashes of new compactions. Returns the one to compare with etcd's.
+    async fn hash_compactions(&mut self) -> Option<KeySpaceHash> {
+        self.member.node.borrow_mut().follow_stored_hashes();
+        let mut revisions = self.member.node.borrow().mvcc().deferred_hashes();
+        revisions.retain(|revision| *revision > self.last_compaction);
+
+        let mut comparable = None;
+        for revision in revisions {
+            self.last_compaction = revision;
+            let reader = self.member.node.borrow().mvcc().begin_hash(revision.get().cast_signed()).ok()?;
+            comparable = self.earlier.compacted(complete(&self.member, reader).await.ok()?);
+        }
+        comparable
     }
 
     /// Succeeds if no evidence is missing afterwards.
