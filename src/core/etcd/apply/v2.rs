@@ -118,8 +118,14 @@ impl V2State<'_> {
     fn set_version(&mut self, text: &str, at: UnixNanos) -> Result<(), String> {
         self.store.bump(at);
         let version = EtcdVersion::parse(text).filter(|version| *version <= EtcdVersion::V3_7);
-        self.origin.version =
+        let version =
             version.ok_or_else(|| format!("the cluster has the version {text:?}, which this ringd doesn't know"))?;
+
+        // After a restore, etcd up to 3.5 sets 3.0 until all members have reported their versions. This member reports the one
+        // from the backup.
+        if version >= EtcdVersion::V3_4 || self.origin.version < EtcdVersion::V3_4 {
+            self.origin.version = version;
+        }
         Ok(())
     }
 }

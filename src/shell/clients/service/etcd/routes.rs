@@ -71,18 +71,19 @@ fn try_again() -> Page {
 }
 
 /// etcd's leader sets the version of the cluster to the lowest one of all members. This member reports the current version as
-/// its own, so that the etcd which it has replaced can still start.
+/// its own, so that the etcd which it has replaced can still start. Until there is one, it reports that of the etcd members.
 fn report_version(front: &Frontend, version: EtcdVersion) -> Page {
     let cluster = if version == EtcdVersion::default() { String::new() } else { format!("{version}.0") };
+    let release = front.member.node.borrow().etcd_release();
+
     // A member that replays old entries could lower the version. Without a version of each member, the leader changes nothing.
-    let own = if front.is_ready() && version >= EtcdVersion::V3_4 { &cluster } else { admin::NOT_DECIDED };
+    let own = Some(version).filter(|version| *version >= EtcdVersion::V3_4).or(release.map(|release| release.version));
+    let own = own.filter(|_| front.is_ready()).map_or_else(|| admin::NOT_DECIDED.to_owned(), |own| format!("{own}.0"));
 
     let mut body = Vec::new();
-    admin::render_version(&mut body, own, &cluster);
+    admin::render_version(&mut body, &own, &cluster);
     // The last member to be replaced has no etcd to ask.
-    if let (Some(release), Ok(mut json)) =
-        (front.member.node.borrow().etcd_release(), serde_json::from_slice::<Value>(&body))
-    {
+    if let (Some(release), Ok(mut json)) = (release, serde_json::from_slice::<Value>(&body)) {
         json[KNOWN_RELEASE] = release.to_string().into();
         body = json.to_string().into_bytes();
     }
