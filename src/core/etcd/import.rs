@@ -66,6 +66,9 @@ pub struct Import {
     /// Raft's voters and learners, if they are known. etcd's bugs leave other members in its list, and learners that it lists
     /// as voters.
     configuration: Option<Configuration>,
+    /// The configuration in the database, while the snapshot's counts. etcd only writes it with a change of the members, so a
+    /// restored database has that of the former cluster.
+    after_change: Option<Configuration>,
 }
 
 #[derive(Default, Deserialize)]
@@ -118,6 +121,8 @@ impl Import {
             let members = &mut state.members;
             read_items(database, bucket::MEMBERS, |id, json| add_attributes(members, id, json))?;
             read_items(database, bucket::MEMBERS_REMOVED, |id, _| parse_id(id).map(|id| members.restore_removed(id)))?;
+            configuration
+                .take_if(|stored: &mut Configuration| stored.voters.iter().all(|id| members.get(*id).is_none()));
         } else if !store.is_empty() {
             let saved = parse_store(store)?;
             load_cluster(&saved, &mut state)?;
@@ -128,16 +133,26 @@ impl Import {
         }
 
         let index = snapshot.index.max(RaftIndex::new(index));
-        Ok(Self { state, replayed: snapshot, index, is_current, is_downgrading, has_v3_auth, configuration })
+        Ok(Self {
+            state,
+            replayed: snapshot,
+            index,
+            is_current,
+            is_downgrading,
+            has_v3_auth,
+            configuration,
+            after_change: None,
+        })
     }
 
-    /// Sets raft's configuration after the snapshot of [`Import::new`], unless the database has a later one.
+    /// Sets raft's configuration after the snapshot of [`Import::new`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_configuration(mut self, voters: &[MemberId], learners: &[MemberId]) -> Self {
-        if !voters.is_empty() && (!self.is_current || self.replayed.index == self.index) {
+        if !voters.is_empty() {
             let (voters, learners) = (voters.iter().copied().collect(), learners.iter().copied().collect());
-            self.configuration = Some(Configuration { voters, learners });
+            self.after_change =
+                Some(self.configuration.replace(Configuration { voters, learners }).unwrap_or_default());
         }
         self
     }
@@ -174,6 +189,8 @@ impl Import {
                 configuration.follow(&change);
             }
             replay_v2(&mut self.state, entry).map_err(|error| format!("etcd's entry {index}: {error}"))?;
+        } else if EtcdChange::of(entry).is_some() && self.after_change.is_some() {
+            self.configuration = self.after_change.take();
         }
         self.replayed = SnapshotMarker { index, term: Term::new(entry.term) };
         Ok(())

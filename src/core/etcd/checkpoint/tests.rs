@@ -8,6 +8,7 @@ use ringd_storage::ids::{ClusterId, LeaseId, RaftIndex, Revision, Term, UnixNano
 use ringd_storage::io::medium::{Access, Medium};
 use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::log::format::Identity;
+use ringd_storage::log::record::{EntryKind, EntryRef};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::OriginRecord;
@@ -18,6 +19,8 @@ use ringd_storage::snapshot::{SnapshotError, SnapshotReader};
 use super::*;
 use crate::cluster::membership::Member;
 use crate::etcd::import::Import;
+use crate::etcd::wrap::wrap;
+use crate::raft::entries::{Entry, entry_from_record};
 use crate::raft::proposals::Proposals;
 use crate::state::install::{State, StateLoader};
 use crate::state::state_hash::{StateHasher, items_of};
@@ -135,6 +138,22 @@ fn the_voters_are_those_of_raft_and_not_of_the_member_list() {
         assert_eq!(import.configuration() == expected, version == EtcdVersion::V3_6, "only later databases have it");
         assert_eq!(import.with_configuration(&snapshot.voters, &snapshot.learners).configuration(), expected);
     }
+}
+
+#[test]
+fn the_voters_in_a_database_only_count_after_a_change_of_the_members() {
+    let (database, stored) = export(&mut example(EtcdVersion::V3_6), |_, _| {});
+    let restored = SnapshotMarker { index: RaftIndex::new(68), term: Term::new(1) };
+    let mut import = Import::new(&database, &[], restored).unwrap().with_configuration(&[IDENTITY.member], &[]);
+
+    import.replay(&Entry { index: 69, term: 3, ..Entry::default() }).unwrap();
+    assert_eq!(import.configuration(), (vec![IDENTITY.member], Vec::new()));
+
+    // The removal of the member 0x10.
+    let SnapshotMarker { index, term } = stored.marker;
+    let change = EntryRef { term, index, kind: EntryKind::ConfChange, data: &[0x10, 1, 0x18, 0x10], context: &[] };
+    import.replay(&wrap(&entry_from_record(change))).unwrap();
+    assert_eq!(import.configuration(), (stored.voters, stored.learners));
 }
 
 #[test]
