@@ -171,7 +171,7 @@ fn signed_tokens_and_users_of_the_v2_api_work_in_a_trial() {
     }
 }
 
-/// An old etcd on member 0 prevents a start of ringd on member 1, unless it answers too late.
+/// An old etcd on member 0 prevents the first start of ringd on member 1, unless it answers too late.
 fn check_patch_level(cluster: &mut Replacement) {
     if !cluster.insist(0, "GET", "/version", "").text().contains("\"3.4.2") {
         return;
@@ -179,6 +179,7 @@ fn check_patch_level(cluster: &mut Replacement) {
 
     cluster.members[1].ringd_flags.push("--ringd-allow-old-etcd=false".to_owned());
     wait_until("a refusal", || {
+        std::fs::remove_file(cluster.nodes[1].data_dir.join("member/ringd-trial")).ok();
         cluster.launch(1, Ringd);
         wait_until("a decision", || cluster.server(1).has_exited() || cluster.log(1).contains("way back is open"));
         cluster.kill(1);

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::AlarmKind;
@@ -15,6 +16,11 @@ const RELEASES_MIN: [EtcdRelease; 3] = [
     EtcdRelease::new(EtcdVersion::V3_5, 30),
     EtcdRelease::new(EtcdVersion::V3_6, 11),
 ];
+
+/// Room for the first segments of ringd's log.
+const SEGMENTS_BYTES: u64 = 16 << 20;
+/// ringd accepts writes only if the disk has room for this many copies of the state.
+const STATE_COPIES: u64 = 3;
 
 /// The positions are the bits of [`Checks`] in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,6 +155,20 @@ impl Need {
     }
 }
 
+/// What a member needs on the disk of the snapshots, and on that of the log if it is another one. `log_bytes` is the part of etcd's
+/// log that a start imports. A trial also needs room for the database of a checkpoint.
+#[must_use]
+pub fn disk_needs(state_bytes: u64, log_bytes: u64, space: &Usage, is_trial: bool) -> Vec<(&'static str, Need)> {
+    let of_state = (STATE_COPIES + u64::from(is_trial)) * state_bytes;
+    let of_log = log_bytes + SEGMENTS_BYTES;
+
+    let data = |needed| ("--data-dir", Need { needed, available: space.snapshots_room() });
+    match space.is_shared {
+        true => vec![data(of_state + of_log)],
+        false => vec![data(of_state), ("--wal-dir", Need { needed: of_log, available: space.log_room() })],
+    }
+}
+
 /// What is known about one member. The default passes all checks.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
@@ -156,7 +176,7 @@ pub struct Facts {
     pub differs: bool,
     pub quota: Need,
     pub memory: Need,
-    /// Before a start, the space besides etcd's files, by the flag with a directory on each disk.
+    /// The space besides etcd's files, by the flag with a directory on each disk.
     pub disks: Vec<(&'static str, Need)>,
     pub is_disk_full: bool,
     pub alarms: Vec<AlarmKind>,
@@ -191,8 +211,8 @@ impl Facts {
 
         for (flag, (needed, available)) in self.disks.iter().filter_map(|(flag, need)| Some((flag, need.unmet()?))) {
             all.push(Check::Disk.fails(format!(
-                "ringd needs {needed} MiB besides etcd's files on the disk of {flag}, which has {available} MiB: enlarge the \
-                 disk, or start etcd again, and run `etcdctl compaction` and `etcdctl defrag`"
+                "ringd needs {needed} MiB besides etcd's files on the disk of {flag}, which has {available} MiB: free some \
+                 space, enlarge the disk, or run `etcdctl compaction` and `etcdctl defrag` with either program"
             )));
         }
         if self.is_disk_full {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
@@ -560,6 +561,11 @@ impl Node {
     /// Must precede the first turn.
     pub const fn set_takeover_policy(&mut self, policy: TakeoverPolicy) {
         self.takeover.policy = policy;
+    }
+
+    /// Reports the space on the disks while no checkpoint is being written, and the size of etcd's log.
+    pub const fn set_trial_space(&mut self, usage: Usage, log_bytes: u64) {
+        self.takeover.space = Some((usage, log_bytes));
     }
 
     /// The lowest release among the etcd members, when there last were any.

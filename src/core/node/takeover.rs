@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::{ComparisonRecord, FormatLevel};
@@ -19,7 +20,7 @@ use super::shared::{OwnProposal, Shared};
 use super::trial::Trial;
 use crate::cluster::membership::Member;
 use crate::etcd::check_step::{CheckStep, Report};
-use crate::etcd::checks::{Check, Checks, Facts, Finding, Need, Weight};
+use crate::etcd::checks::{Check, Checks, Facts, Finding, Need, Weight, disk_needs};
 use crate::etcd::trial::{Program, Stage};
 use crate::state::machine::Machine;
 
@@ -122,6 +123,8 @@ impl Round {
 pub(super) struct Takeover {
     pub(super) policy: TakeoverPolicy,
     pub(super) is_disk_full: bool,
+    /// The space on the disks between two checkpoints, and the size of etcd's log.
+    pub(super) space: Option<(Usage, u64)>,
     running: Option<Round>,
     ended: Option<Round>,
     /// The last proposal of a round by this member, until any round begins.
@@ -139,11 +142,13 @@ impl Takeover {
         let serves_v2 =
             self.policy.serves_v2 || machine.origin.is_none_or(|origin| origin.is_taken_over && origin.had_v2_keys);
         let has_auth = machine.auth.is_enabled() || machine.mvcc.auth().is_enabled();
+        let is_lasting = self.policy.is_manual || expected_members(shared).next().is_some();
+        let space = self.space.filter(|_| is_lasting && stage.is_trial());
         Facts {
             differs: stage == Stage::Differs,
             quota: Need { needed: machine.quota_bytes(), available: self.policy.quota_bytes },
             memory,
-            disks: Vec::new(),
+            disks: space.map(|(usage, log)| disk_needs(machine.quota_bytes(), log, &usage, true)).unwrap_or_default(),
             is_disk_full: self.is_disk_full,
             alarms: machine.alarms.iter().map(|alarm| alarm.kind).collect(),
             hidden_keys: if serves_v2 { 0 } else { machine.store.nodes() },

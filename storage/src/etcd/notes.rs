@@ -45,6 +45,8 @@ pub struct TrialNotes {
     pub release: Option<EtcdRelease>,
     /// The last entry in etcd's database when the keys differed from etcd's. The result holds while the database is unchanged.
     pub differs_at: Option<RaftIndex>,
+    /// The last entry in etcd's database at the last import.
+    pub imported: Option<RaftIndex>,
 }
 
 impl TrialNotes {
@@ -53,10 +55,12 @@ impl TrialNotes {
     pub fn read(data_dir: &Path) -> Self {
         let text = std::fs::read_to_string(data_dir.join("member").join(NAME)).unwrap_or_default();
         let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let number = |name: &str| value(name)?.parse().ok();
         Self {
             version: value("version").and_then(EtcdVersion::parse),
             release: value("release").and_then(EtcdRelease::parse),
-            differs_at: value("differs-at").and_then(|index| index.parse().ok()).map(RaftIndex::new),
+            differs_at: number("differs-at").map(RaftIndex::new),
+            imported: number("imported").map(RaftIndex::new),
         }
     }
 
@@ -65,6 +69,7 @@ impl TrialNotes {
             self.version.map(|version| format!("version {version}\n")),
             self.release.map(|release| format!("release {release}\n")),
             self.differs_at.map(|index| format!("differs-at {index}\n")),
+            self.imported.map(|index| format!("imported {index}\n")),
         ];
         TemporaryFile::with_content(member, lines.into_iter().flatten().collect::<String>().as_bytes())?
             .keep_as(NAME)?;

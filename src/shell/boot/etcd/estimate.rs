@@ -10,8 +10,6 @@ use ringd_storage::payload::detached::LOCATION_BYTES;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
-use crate::core::etcd::checks::Need;
-
 /// The memory of a version of a key besides its content.
 const VERSION_MEMORY_BYTES: u64 = 80;
 /// The same for the quota.
@@ -20,10 +18,6 @@ const VERSION_QUOTA_BYTES: u64 = 33;
 const RECORD_BYTES: u64 = 40;
 /// The JSON of the v2 store is up to this many times as large as its keys in memory.
 const JSON_FACTOR: u64 = 2;
-/// Room for the first segments of ringd's log.
-const SEGMENTS_BYTES: u64 = 16 << 20;
-/// ringd accepts writes only if the disk has room for this many copies of the state.
-const STATE_COPIES: u64 = 3;
 /// The speed of a start with an SSD, including the checks and the loading of the imported state.
 const BYTES_PER_SECOND: u64 = 100 << 20;
 /// Like [`BYTES_PER_SECOND`], for versions of keys and entries.
@@ -73,19 +67,6 @@ impl DataSize {
     pub const fn seconds(&self) -> u64 {
         let bytes = self.state_bytes + self.scanned_bytes;
         1 + bytes / BYTES_PER_SECOND + (self.versions + self.entries) / RECORDS_PER_SECOND
-    }
-
-    /// What is needed on the disk of the snapshots, and on that of the log if it is another one. A trial also needs room for the
-    /// database of a checkpoint.
-    pub fn disk_needs(&self, space: &Usage, is_trial: bool) -> Vec<(&'static str, Need)> {
-        let of_state = (STATE_COPIES + u64::from(is_trial)) * self.state_bytes;
-        let of_log = self.entries_bytes + SEGMENTS_BYTES;
-
-        let data = |needed| ("--data-dir", Need { needed, available: space.snapshots_room() });
-        match space.is_shared {
-            true => vec![data(of_state + of_log)],
-            false => vec![data(of_state), ("--wal-dir", Need { needed: of_log, available: space.log_room() })],
-        }
     }
 }
 

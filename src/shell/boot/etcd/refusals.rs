@@ -8,7 +8,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use super::survey::Survey;
 use crate::config::server::Config;
-use crate::core::etcd::checks::{Check, Facts, Finding, Need};
+use crate::core::etcd::checks::{Check, Facts, Finding, Need, disk_needs};
 use crate::shell::boot::StartError;
 use crate::shell::memory::size::MemorySize;
 
@@ -33,7 +33,7 @@ pub fn facts(
     Facts {
         quota: Need { needed: size.quota_bytes + survey.facts.quota.needed, available: config.ceilings.quota },
         memory: Need { needed: size.memory_bytes, available: memory.capacity().fixed },
-        disks: size.disk_needs(space, is_trial),
+        disks: disk_needs(size.state_bytes, size.entries_bytes, space, is_trial),
         hidden_keys: if config.access.has_v2 == Some(true) { 0 } else { survey.facts.hidden_keys },
         release_with_auth: release.filter(|_| survey.has_auth && is_trial),
         ..survey.facts.clone()
@@ -41,13 +41,18 @@ pub fn facts(
 }
 
 /// Whether a failed check prevents the start, and not only the takeover. Without enough memory or disk space, a member would
-/// reject writes or end.
-pub fn prevents_start(config: &Config, finding: &Finding) -> bool {
-    matches!(finding.check, Check::Memory | Check::Disk) || finding.check == Check::PatchLevel && !config.allow_old_etcd
+/// reject writes or end, so etcd should stay. A member that has run ringd starts in any case: after a power failure, all members
+/// could fail the same check.
+pub fn prevents_start(config: &Config, survey: &Survey, finding: &Finding) -> bool {
+    match finding.check {
+        _ if survey.is_restart => false,
+        Check::PatchLevel => !config.allow_old_etcd,
+        check => matches!(check, Check::Memory | Check::Disk),
+    }
 }
 
-pub fn of_facts(config: &Config, facts: &Facts) -> Vec<String> {
-    facts.findings().iter().filter(|finding| prevents_start(config, finding)).map(ToString::to_string).collect()
+pub fn of_facts(config: &Config, survey: &Survey, facts: &Facts) -> Vec<String> {
+    facts.findings().iter().filter(|finding| prevents_start(config, survey, finding)).map(ToString::to_string).collect()
 }
 
 /// The reasons against a start on etcd's directory that aren't checks.
@@ -127,8 +132,12 @@ mod tests {
 
     fn reasons(survey: &Survey, space: Usage, memory: u64) -> String {
         let config = Config::parse([], [], |_| Err(String::new())).unwrap();
-        of_facts(&config, &facts(&config, survey, &space, MemorySize { setting: None, available: memory }, None))
-            .join("\n")
+        of_facts(
+            &config,
+            survey,
+            &facts(&config, survey, &space, MemorySize { setting: None, available: memory }, None),
+        )
+        .join("\n")
     }
 
     fn free(bytes: u64) -> Usage {
@@ -159,6 +168,12 @@ mod tests {
 
         survey.logged.voters.insert(survey.own);
         assert_eq!(reasons(&survey, free(320 * MIB), u64::MAX), "", "a single member writes no checkpoints");
+    }
+
+    #[test]
+    fn no_check_prevents_a_restart() {
+        let size = DataSize { state_bytes: 600 * MIB, memory_bytes: 600 * MIB, ..DataSize::default() };
+        assert_eq!(reasons(&Survey { size, is_restart: true, ..Survey::default() }, free(0), 1000 * MIB), "");
     }
 
     #[test]

@@ -46,10 +46,9 @@ pub fn append(config: &Config, text: &mut String) -> Vec<String> {
     let release = ask_release(config, &etcd, &survey);
     let differs = TrialNotes::read(&config.data_dir).differs_at == Some(etcd.applied.index);
     let facts = Facts { differs, ..refusals::facts(config, &survey, &space, MemoryBudget::size_of(config), release) };
-    let (errors, notes): (Vec<_>, Vec<_>) = facts
-        .findings()
-        .into_iter()
-        .partition(|finding| finding.check.weight() != Weight::Note || refusals::prevents_start(config, finding));
+    let (errors, notes): (Vec<_>, Vec<_>) = facts.findings().into_iter().partition(|finding| {
+        finding.check.weight() != Weight::Note || refusals::prevents_start(config, &survey, finding)
+    });
 
     text.push_str("etcd's directory:\n");
     for (name, value) in describe(config, &etcd, &survey, &facts, release) {
@@ -82,7 +81,7 @@ fn ask_release(config: &Config, etcd: &EtcdDir, survey: &Survey) -> Option<EtcdR
 
 fn read(config: &Config) -> Result<(EtcdDir, Survey, Usage), StartError> {
     let etcd = EtcdDir::inspect(&config.data_dir, config.wal_dir.as_deref())?;
-    let survey = Survey::read(&etcd, &Progress::default())?;
+    let survey = Survey::read(&etcd, TrialNotes::read(&config.data_dir), &Progress::default())?;
     let space = measure_space(&etcd, &config.data_dir, &role::wal_dir(config))?;
     Ok((etcd, survey, space))
 }

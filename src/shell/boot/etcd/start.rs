@@ -8,6 +8,7 @@ use std::rc::Rc;
 use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::dir::EtcdDir;
+use ringd_storage::etcd::notes::TrialNotes;
 use ringd_storage::etcd::trial_files::TrialFiles;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::{HardState, Identity, TAIL_CUT_NAME};
@@ -82,7 +83,10 @@ async fn build(
     on_progress: impl Fn(LoadProgress),
 ) -> Result<Opened, StartError> {
     let mut resources = Resources::new(config, directory)?;
-    refusals::check(resources.too_small(config))?;
+    match resources.too_small(config) {
+        Some(reason) if survey.is_restart => tracing::warn!("{reason}"),
+        reason => refusals::check(reason)?,
+    }
     import(etcd, survey.size, &resources, &on_progress).await?;
     resources.usage = Usage::measure(resources.directory.wal(), resources.directory.snap())?;
 
@@ -96,7 +100,7 @@ async fn build(
     }
 
     let opened = resources.into_opened(config, (recovered, state, values), false)?;
-    refusals::check(refusals::of_facts(config, &opened.node.facts()))?;
+    refusals::check(refusals::of_facts(config, survey, &opened.node.facts()))?;
     Ok(opened)
 }
 
@@ -112,7 +116,7 @@ async fn read(
             Some(identity) => EtcdDir::create(&data_dir, wal_dir.as_deref(), identity)?,
             None => EtcdDir::open(&data_dir, wal_dir.as_deref())?,
         };
-        Survey::read(&etcd, progress).map(|survey| (etcd, survey))
+        Survey::read(&etcd, TrialNotes::read(&data_dir), progress).map(|survey| (etcd, survey))
     });
     reading.await
 }
@@ -126,7 +130,7 @@ async fn check(
 ) -> Result<(), StartError> {
     let space = measure_space(etcd, &config.data_dir, &role::wal_dir(config))?;
     let facts = refusals::facts(config, survey, &space, MemoryBudget::size_of(config), releases.running);
-    refusals::check([refusals::of_directory(config, survey), refusals::of_facts(config, &facts)].concat())?;
+    refusals::check([refusals::of_directory(config, survey), refusals::of_facts(config, survey, &facts)].concat())?;
 
     restart::check_copy(config, tls, etcd.identity, &survey.logged, |_| ()).await?;
     if config.force_new_cluster {
@@ -141,6 +145,7 @@ fn restore_notes(config: &Config, survey: &Survey, releases: Releases, files: &T
         let remembered =
             [notes.release, releases.remembered].into_iter().flatten().find(|old| old.version >= survey.version);
         (notes.version, notes.release) = (Some(survey.version), releases.running.or(remembered));
+        notes.imported = Some(in_database);
         node.handle_input(Input::EtcdRelease(notes.release), clock::now());
 
         notes.differs_at.take_if(|index| *index != in_database || config.force_new_cluster);

@@ -2,6 +2,7 @@
 
 use ringd_storage::etcd::dir::{DirError, EtcdDir};
 use ringd_storage::etcd::file::{EtcdFault, EtcdFile};
+use ringd_storage::etcd::notes::TrialNotes;
 use ringd_storage::etcd::schema::bucket;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::io::fs::FsFile;
@@ -39,13 +40,19 @@ pub struct Survey {
     pub size: DataSize,
     /// See [`Import::facts`].
     pub facts: Facts,
+    /// Whether ringd has run on this directory, and etcd hasn't changed the database since.
+    pub is_restart: bool,
 }
 
 impl Survey {
     /// # Errors
     /// A file can't be read or is damaged.
-    pub fn read(etcd: &EtcdDir, progress: &Progress) -> Result<Self, StartError> {
-        let mut survey = Self { own: etcd.identity.member, ..Self::default() };
+    pub fn read(etcd: &EtcdDir, notes: TrialNotes, progress: &Progress) -> Result<Self, StartError> {
+        // ringd only replaces the database together with a snapshot.
+        let known = [notes.imported, etcd.snapshot.as_ref().map(|snapshot| snapshot.marker.index)];
+        let is_restart = notes.version.is_some() && known.contains(&Some(etcd.applied.index));
+
+        let mut survey = Self { own: etcd.identity.member, is_restart, ..Self::default() };
         survey.size.add_v2_store(etcd.snapshot.as_ref().map_or(0, |snapshot| snapshot.store.len()));
         survey.size.scanned_bytes = etcd.log_bytes;
 

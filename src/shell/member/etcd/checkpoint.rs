@@ -116,6 +116,8 @@ impl Checkpoints {
 
         let check = {
             let mut node = member.node.borrow_mut();
+            node.set_trial_space(member.disk.log.borrow().ledger().usage(), log.bytes);
+
             let is_outdated = node.last_change_for_etcd() > snapshot_index;
             self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(begun));
             let is_old = self.outdated_since.is_some_and(|since| since.elapsed() >= age_max(node.state_bytes()));
