@@ -163,9 +163,12 @@ impl Takeover {
     }
 
     /// The checks that fail as far as this member knows without a new round. While a voter runs etcd, the other members that
-    /// don't run ringd are left out.
+    /// don't run ringd are left out. So are learners that run etcd, which may follow the whole trial.
     pub(super) fn findings(&self, view: &View<'_>) -> Vec<Finding> {
-        let mut all = member_findings(view, None);
+        let members = expected_members(view.shared);
+        let members =
+            members.filter(|(member, is_voter)| *is_voter || view.trial.program_of(member.id) != Program::Etcd);
+        let mut all: Vec<_> = members.filter_map(|member| member_finding(view, member, None)).collect();
         if all.iter().any(|finding| finding.check == Check::Etcd) {
             all.retain(|finding| finding.check == Check::Etcd);
         }
@@ -388,21 +391,31 @@ fn expected_members(shared: &Shared) -> impl Iterator<Item = (&Member, bool)> {
 }
 
 /// The other members that don't run ringd, or haven't reported in `round`.
-fn member_findings(View { shared, trial, .. }: &View<'_>, round: Option<&Round>) -> Vec<Finding> {
-    let finding = |(member, is_voter): (&Member, bool)| {
-        let (id, check) = (member.id, if is_voter { Check::Voters } else { Check::Learners });
-        let (check, problem) = if trial.program_of(id) == Program::Etcd {
-            (if is_voter { Check::Etcd } else { check }, "runs etcd: start ringd there")
-        } else if shared.format_levels.get(id).is_some_and(|level| level < FormatLevel::LEVEL_6) {
-            (check, "runs an older version of ringd: upgrade it")
-        } else if !trial.runs_ringd(id, shared) || round.is_some_and(|round| !round.reports.contains_key(&id)) {
-            (check, "doesn't answer: start ringd there, or remove the member if it is lost")
-        } else {
-            return None;
-        };
-        Some(check.fails(format!("{} {problem}", name_of(member))))
+fn member_findings(view: &View<'_>, round: Option<&Round>) -> Vec<Finding> {
+    expected_members(view.shared).filter_map(|member| member_finding(view, member, round)).collect()
+}
+
+fn member_finding(
+    View { shared, trial, .. }: &View<'_>,
+    (member, is_voter): (&Member, bool),
+    round: Option<&Round>,
+) -> Option<Finding> {
+    let (id, check) = (member.id, if is_voter { Check::Voters } else { Check::Learners });
+    let (check, problem) = if trial.program_of(id) == Program::Etcd && is_voter {
+        (Check::Etcd, "runs etcd: start ringd there")
+    } else if trial.program_of(id) == Program::Etcd {
+        (check, "runs etcd: start ringd there, or remove this learner just before the takeover")
+    } else if shared.format_levels.get(id).is_some_and(|level| level < FormatLevel::LEVEL_6) {
+        (check, "runs an older version of ringd: upgrade it")
+    } else if !trial.runs_ringd(id, shared) || round.is_some_and(|round| !round.reports.contains_key(&id)) {
+        match is_voter {
+            true => (check, "doesn't answer: start ringd there, or remove the member if it is lost"),
+            false => (check, "doesn't answer: start this learner, or remove it"),
+        }
+    } else {
+        return None;
     };
-    expected_members(shared).filter_map(finding).collect()
+    Some(check.fails(format!("{} {problem}", name_of(member))))
 }
 
 fn name_of(member: &Member) -> String {
