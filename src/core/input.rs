@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringd_storage::etcd::notes::EtcdRelease;
-use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 use ringd_storage::log::rejoin_notes::Generations;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::ErasureReport;
@@ -134,8 +134,12 @@ pub enum Input<'a> {
     PeerProgram { member: MemberId, program: Program },
     /// This etcd member has refused a connection because this member was removed from the cluster.
     RemovedByEtcd { member: MemberId },
-    /// The hash of this member's keys differs from that of an etcd member.
+    /// The hash of this member's keys differs from that of an etcd voter.
     EtcdHashDiffers,
+    /// Like [`Input::EtcdHashDiffers`], for a learner.
+    EtcdLearnerDiffers,
+    /// The hash of this member's keys was equal to that of an etcd member at this time.
+    EtcdHashEqual(UnixNanos),
     /// The lowest release among the etcd members, when there last were any.
     EtcdRelease(Option<EtcdRelease>),
     /// Proposes a round of checks, if that is possible now. With a `request`, the takeover follows if all other checks pass, and

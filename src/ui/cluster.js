@@ -115,8 +115,8 @@ const isRunning = member => member.isConnected || member.runsEtcd;
 /** The stage of the replacement of etcd, if the cluster comes from etcd. */
 const stage = member => labelValues(last(member).ringd_replacement_stage)[0];
 
-/** The checks that fail in each trial, or that the stage reports. */
-const EXPECTED = ['etcd', 'voters', 'hash'];
+/** The checks that fail in each trial. */
+const EXPECTED = ['etcd', 'voters'];
 
 /** Why a member is slow, if it is. The reports of all connected members count, because a slow one may not answer. */
 function slowCause({ id }, connected) {
@@ -149,7 +149,8 @@ export function summary() {
 	for (const member of connected) {
 		if (last(member).ringd_disk_full) problems.push(`The disk of ${member.name} is full: free some space.`);
 		if (stage(member) === 'differs') problems.push(`The data of ${member.name} differs from etcd's: start etcd again there.`);
-		const failed = labelValues(last(member).ringd_replacement_failed_checks).filter(name => !EXPECTED.includes(name));
+		const known = stage(member) === 'differs' ? [...EXPECTED, 'hash'] : EXPECTED;
+		const failed = labelValues(last(member).ringd_replacement_failed_checks).filter(name => !known.includes(name));
 		if (failed.length) problems.push(`${member.name} can't take over (${failed.join(', ')}): run ringctl takeover --dry-run.`);
 	}
 	if (highest('ringd_memory_full')) {

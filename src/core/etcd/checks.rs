@@ -112,6 +112,18 @@ impl Check {
 pub struct Checks(u64);
 
 impl Checks {
+    /// In a report, this bit says that only a learner fails [`Check::Hash`]. 0.4.0 ignores it.
+    const ONLY_BY_LEARNER: u64 = 1 << 63;
+
+    pub(crate) const fn only_by_learner(self) -> Self {
+        Self(self.0 | Self::ONLY_BY_LEARNER)
+    }
+
+    /// Whether the member that has reported these failures differs from an etcd voter.
+    pub(crate) const fn has_wrong_data(self) -> bool {
+        self.contains(Check::Hash) && self.0 & Self::ONLY_BY_LEARNER == 0
+    }
+
     #[must_use]
     pub const fn contains(self, check: Check) -> bool {
         self.0 >> check as u32 & 1 == 1
@@ -174,6 +186,8 @@ pub fn disk_needs(state_bytes: u64, log_bytes: u64, space: &Usage, is_trial: boo
 pub struct Facts {
     /// Whether the last comparison with etcd has found a difference.
     pub differs: bool,
+    /// Like `differs`, for a comparison with a learner.
+    pub learner_differs: bool,
     pub quota: Need,
     pub memory: Need,
     /// The space besides etcd's files, by the flag with a directory on each disk.
@@ -195,6 +209,11 @@ impl Facts {
         let mut all = Vec::new();
         if self.differs {
             all.push(Check::Hash.fails("the data differs from etcd's: start etcd again on this member"));
+        } else if self.learner_differs {
+            all.push(Check::Hash.fails(
+                "the data differs from that of the etcd learner, so etcd's log grows without checkpoints: start etcd again on \
+                 one voter, and compare the members with `etcdctl endpoint hashkv`; if only the learner differs, replace it",
+            ));
         }
         if let Some((needed, quota)) = self.quota.unmet() {
             all.push(Check::Quota.fails(format!(

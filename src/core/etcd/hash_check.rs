@@ -81,12 +81,22 @@ pub enum Verdict {
     Differs,
 }
 
+/// The role of the etcd member that has answered, and the number of connected ones with that role.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Witnesses {
+    Voters(usize),
+    Learners(usize),
+}
+
 /// The results of the comparisons since the start.
 #[derive(Debug, Default)]
 pub struct HashCheck {
     last_equal: Option<Occasion>,
     /// The number of mismatches since then.
     mismatches: usize,
+    /// Those of them with learners.
+    learner_mismatches: usize,
     /// This member's hash of the last compaction.
     compaction: Option<KeySpaceHash>,
     /// Until when the equal hash of a compaction counts.
@@ -132,6 +142,17 @@ impl HashCheck {
     /// Compares two hashes. All `etcd_members` get a turn before the verdict [`Verdict::Differs`], because one of them may be
     /// damaged itself.
     pub fn judge(&mut self, occasion: Occasion, etcd: EtcdHash, own: KeySpaceHash, etcd_members: usize) -> Verdict {
+        self.judge_among(occasion, etcd, own, Witnesses::Voters(etcd_members))
+    }
+
+    /// Like [`Self::judge`]. The mismatches with voters and with learners count separately.
+    pub(crate) fn judge_among(
+        &mut self,
+        occasion: Occasion,
+        etcd: EtcdHash,
+        own: KeySpaceHash,
+        witnesses: Witnesses,
+    ) -> Verdict {
         if own.upto == etcd.revision {
             if own.compacted != etcd.compacted {
                 return Verdict::Undecided("the compacted revisions differ");
@@ -140,15 +161,23 @@ impl HashCheck {
                 return Verdict::Undecided("etcd has a lower revision");
             }
             if own.hash == etcd.hash {
-                (self.last_equal, self.mismatches) = (Some(occasion), 0);
+                (self.last_equal, self.mismatches, self.learner_mismatches) = (Some(occasion), 0, 0);
                 return Verdict::Equal;
             }
         }
 
         self.mismatches += 1;
+        let (mismatches, etcd_members) = match witnesses {
+            Witnesses::Voters(count) => (self.mismatches - self.learner_mismatches, count),
+            Witnesses::Learners(count) => {
+                self.learner_mismatches += 1;
+                (self.learner_mismatches, count)
+            }
+        };
+
         let is_reliable = occasion.has_keys || etcd.compacted == Revision::ZERO;
         let needed = if is_reliable { MISMATCHES_MIN.max(etcd_members) } else { MISMATCHES_WITHOUT_KEYS };
-        if self.mismatches >= needed { Verdict::Differs } else { Verdict::Undecided("the hashes were different") }
+        if mismatches >= needed { Verdict::Differs } else { Verdict::Undecided("the hashes were different") }
     }
 }
 
@@ -183,6 +212,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn mismatches_with_a_learner_do_not_confirm_one_with_a_voter() {
+        let (mut check, wrong) = (HashCheck::default(), KeySpaceHash { hash: 8, ..OWN });
+        let turns = [Witnesses::Learners(1), Witnesses::Voters(1), Witnesses::Learners(1), Witnesses::Voters(1)];
+        let verdicts = turns.map(|witnesses| check.judge_among(NOW, ETCD, wrong, witnesses) == Verdict::Differs);
+        assert_eq!(verdicts, [false, false, true, true]);
     }
 
     #[test]

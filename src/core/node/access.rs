@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::notes::EtcdRelease;
-use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term};
+use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::command::Command;
@@ -571,6 +571,16 @@ impl Node {
     /// The lowest release among the etcd members, when there last were any.
     pub const fn etcd_release(&self) -> Option<EtcdRelease> {
         self.shared.machine.etcd.release
+    }
+
+    /// When the keys were last equal to those of an etcd member.
+    pub const fn equal_to_etcd_at(&self) -> Option<UnixNanos> {
+        self.takeover.equal_at
+    }
+
+    /// Whether a difference from any etcd member prevents checkpoints.
+    pub fn differs_from_etcd(&self) -> bool {
+        self.stage() == Stage::Differs || self.takeover.learner_differs
     }
 
     #[must_use]

@@ -2,12 +2,14 @@
 //!
 //! A checkpoint replaces etcd's database. Its state is therefore frozen first, and written only with [`Evidence`].
 
-use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 
 use super::Node;
 use super::takeover::RoundResult;
 use crate::etcd::checkpoint::{self, Checkpoint};
-use crate::etcd::hash_check::{EtcdHash, HashCheck, Occasion, Verdict};
+use crate::etcd::hash_check::{EtcdHash, HashCheck, Occasion, Verdict, Witnesses};
+use crate::etcd::trial::Program;
+use crate::input::Input;
 use crate::v3::KeySpaceHash;
 
 /// The log in etcd's directory, since its last checkpoint.
@@ -23,6 +25,8 @@ pub struct EtcdLog {
 pub struct EtcdCheck {
     occasion: Occasion,
     checkpoint: Option<Checkpoint>,
+    /// Whether the comparison is needed even without the checkpoint.
+    is_due: bool,
     is_equal: bool,
 }
 
@@ -51,8 +55,9 @@ impl EtcdCheck {
         });
 
         let occasion = node.hash_occasion();
-        let checkpoint = if is_long { node.begin_checkpoint() } else { None };
-        (checkpoint.is_some() || earlier.is_due(occasion)).then_some(Self { occasion, checkpoint, is_equal: false })
+        let is_due = earlier.is_due(occasion) || is_learner_due(node);
+        let checkpoint = if is_long && !node.differs_from_etcd() { node.begin_checkpoint() } else { None };
+        (checkpoint.is_some() || is_due).then_some(Self { occasion, checkpoint, is_due, is_equal: false })
     }
 
     /// The evidence that is still missing and can be obtained. `has_etcd` tells whether an etcd member is connected.
@@ -61,8 +66,14 @@ impl EtcdCheck {
         if !has_etcd {
             return self.checkpoint.is_some().then_some(Evidence::Round);
         }
-        self.is_equal = !earlier.is_due(self.occasion) && earlier.has_stored_evidence(now);
+        self.is_equal = !self.is_due && earlier.has_stored_evidence(now);
         (!self.is_equal).then_some(Evidence::Scan)
+    }
+
+    /// Whether a round replaces a scan that has had no result. A learner that can't keep up must not let etcd's log fill the disk.
+    #[doc(hidden)]
+    pub fn falls_back(&self, node: &Node, earlier: &HashCheck) -> bool {
+        self.checkpoint.is_some() && earlier.mismatches() == 0 && count_etcd(node, true) == 0
     }
 
     /// Judges a round that has begun after this comparison, and returns whether it confirms the state. After an undecided mismatch
@@ -82,7 +93,19 @@ impl EtcdCheck {
         own: KeySpaceHash,
         etcd_members: usize,
     ) -> Verdict {
-        let verdict = earlier.judge(self.occasion, etcd, own, etcd_members);
+        self.judge_among(earlier, etcd, own, Witnesses::Voters(etcd_members))
+    }
+
+    /// Like [`Self::judge`], for members of either role.
+    #[doc(hidden)]
+    pub fn judge_among(
+        &mut self,
+        earlier: &mut HashCheck,
+        etcd: EtcdHash,
+        own: KeySpaceHash,
+        witnesses: Witnesses,
+    ) -> Verdict {
+        let verdict = earlier.judge_among(self.occasion, etcd, own, witnesses);
         self.is_equal = verdict == Verdict::Equal;
         verdict
     }
@@ -95,4 +118,38 @@ impl EtcdCheck {
         self.checkpoint?.end(node.store_mut());
         None
     }
+}
+
+impl Witnesses {
+    /// The etcd members with the role of `member`.
+    #[must_use]
+    pub fn like(node: &Node, member: MemberId) -> Self {
+        if node.is_voter(member) {
+            Self::Voters(count_etcd(node, true))
+        } else {
+            Self::Learners(count_etcd(node, false))
+        }
+    }
+
+    /// What the node has to learn after [`Verdict::Differs`].
+    #[must_use]
+    pub const fn difference(self) -> Input<'static> {
+        match self {
+            Self::Voters(_) => Input::EtcdHashDiffers,
+            Self::Learners(_) => Input::EtcdLearnerDiffers,
+        }
+    }
+}
+
+/// The number of connected voters or learners that run etcd.
+fn count_etcd(node: &Node, are_voters: bool) -> usize {
+    let ids = node.members().iter().map(|member| member.id);
+    ids.filter(|id| node.program_of(*id) == Program::Etcd && node.is_voter(*id) == are_voters).count()
+}
+
+/// Whether the last comparison is old, and a learner can repeat it. The scan of a learner delays no client.
+fn is_learner_due(node: &Node) -> bool {
+    // Usually, the comparison for a checkpoint comes first.
+    let interval = 2 * checkpoint::age_max(node.state_bytes()).as_secs();
+    count_etcd(node, false) > 0 && node.equal_to_etcd_at().is_none_or(|at| at.plus_seconds(interval) <= node.shared.now)
 }

@@ -267,6 +267,8 @@ impl Node {
                 self.removal.record_report(member, &Standing { removed_you: true, ..Standing::default() }, shared.tick);
             }
             Input::EtcdHashDiffers => self.trial.hash_differs(&mut effects.notices),
+            Input::EtcdLearnerDiffers => self.takeover.learner_differs = true,
+            Input::EtcdHashEqual(at) => (self.takeover.equal_at, self.takeover.learner_differs) = (Some(at), false),
             Input::EtcdRelease(release) => shared.machine.etcd.release = release,
             Input::RunChecks { request, client } => self.run_checks(request, client),
 

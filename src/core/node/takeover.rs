@@ -9,9 +9,10 @@
 //! 3. Without a request of the operator, no member has reported the setting `manual`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ringd_storage::dir::usage::Usage;
-use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::{ComparisonRecord, FormatLevel};
 
@@ -61,6 +62,8 @@ pub struct RoundResult {
     pub was_busy: bool,
     /// The number of voters that have the state of this member, and of all voters.
     pub agreement: (usize, usize),
+    /// The seconds since the keys of this member were last equal to those of an etcd member.
+    pub equal_ago: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -125,6 +128,11 @@ pub(super) struct Takeover {
     pub(super) is_disk_full: bool,
     /// The space on the disks between two checkpoints, and the size of etcd's log.
     pub(super) space: Option<(Usage, u64)>,
+    /// When the keys were last equal to those of an etcd member.
+    pub(super) equal_at: Option<UnixNanos>,
+    /// Whether they have differed from those of an etcd learner since then. That stops no clients, because all voters would find the
+    /// same difference, and the learner may be the damaged one.
+    pub(super) learner_differs: bool,
     running: Option<Round>,
     ended: Option<Round>,
     /// The last proposal of a round by this member, until any round begins.
@@ -146,6 +154,7 @@ impl Takeover {
         let space = self.space.filter(|_| is_lasting && stage.is_trial());
         Facts {
             differs: stage == Stage::Differs,
+            learner_differs: self.learner_differs,
             quota: Need { needed: machine.quota_bytes(), available: self.policy.quota_bytes },
             memory,
             disks: space.map(|(usage, log)| disk_needs(machine.quota_bytes(), log, &usage, true)).unwrap_or_default(),
@@ -202,7 +211,7 @@ impl Takeover {
 
         let is_right = |id: &MemberId| {
             let report = round.reports.get(id);
-            report.is_some_and(|report| !report.failed.contains(Check::Hash)) && view.trial.runs_ringd(*id, shared)
+            report.is_some_and(|report| !report.failed.has_wrong_data()) && view.trial.runs_ringd(*id, shared)
         };
         let (right, voters) = (shared.replica.voters().filter(is_right).count(), shared.replica.voters().count());
         if 2 * right <= voters {
@@ -216,6 +225,9 @@ impl Takeover {
             is_manual: self.policy.is_manual || round.is_manual(shared),
             was_busy: round.was_busy(),
             agreement: round.agreement(shared),
+            equal_ago: self
+                .equal_at
+                .map(|at| Duration::from_nanos(shared.now.get().saturating_sub(at.get())).as_secs()),
         })
     }
 }
@@ -299,8 +311,10 @@ impl Takeover {
             && self.running.as_ref().is_some_and(|round| round.index == index && round.end == u64::MAX)
         {
             let findings = self.own_findings(&View { shared, trial, memory });
-            let failed =
+            let failed: Checks =
                 findings.iter().map(|finding| finding.check).filter(|check| check.weight() != Weight::Note).collect();
+            let failed =
+                if self.learner_differs && trial.stage() == Stage::Trial { failed.only_by_learner() } else { failed };
             let report = Report { hash, failed, is_manual: self.policy.is_manual };
             shared.propose(Command::Etcd(&CheckStep::Report { round: index, report }.encode()));
 

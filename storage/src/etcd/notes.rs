@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::error::{DirError, sync_directory};
 use super::temporary::TemporaryFile;
-use crate::ids::RaftIndex;
+use crate::ids::{RaftIndex, UnixNanos};
 use crate::payload::origin::EtcdVersion;
 
 /// The file in `member`. Each line has a name and a value.
@@ -47,6 +47,10 @@ pub struct TrialNotes {
     pub differs_at: Option<RaftIndex>,
     /// The last entry in etcd's database at the last import.
     pub imported: Option<RaftIndex>,
+    /// Like `differs_at`, for a comparison with a learner.
+    pub learner_differs_at: Option<RaftIndex>,
+    /// When the keys were last equal to etcd's.
+    pub equal_at: Option<UnixNanos>,
 }
 
 impl TrialNotes {
@@ -61,6 +65,8 @@ impl TrialNotes {
             release: value("release").and_then(EtcdRelease::parse),
             differs_at: number("differs-at").map(RaftIndex::new),
             imported: number("imported").map(RaftIndex::new),
+            learner_differs_at: number("learner-differs-at").map(RaftIndex::new),
+            equal_at: number("equal-at").map(UnixNanos::new),
         }
     }
 
@@ -70,6 +76,8 @@ impl TrialNotes {
             self.release.map(|release| format!("release {release}\n")),
             self.differs_at.map(|index| format!("differs-at {index}\n")),
             self.imported.map(|index| format!("imported {index}\n")),
+            self.learner_differs_at.map(|index| format!("learner-differs-at {index}\n")),
+            self.equal_at.map(|time| format!("equal-at {}\n", time.get())),
         ];
         TemporaryFile::with_content(member, lines.into_iter().flatten().collect::<String>().as_bytes())?
             .keep_as(NAME)?;

@@ -350,6 +350,41 @@ fn a_member_that_differs_votes_but_does_not_count_for_the_takeover() {
 }
 
 #[test]
+fn a_difference_from_a_learner_stops_checkpoints_and_the_takeover_but_no_client() {
+    let log = Some(EtcdLog { snapshot_index: RaftIndex::ZERO, bytes: 0, entries_max: 1 });
+    for is_forced in [false, true] {
+        let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+        (1..3).for_each(|node| cluster.input(node, Input::EtcdLearnerDiffers));
+        cluster.report_programs(&[Ringd; 3]);
+        put(&mut cluster, 1, 1, "a", 0).unwrap();
+
+        let earlier = HashCheck::default();
+        let mut check = EtcdCheck::begin(&mut cluster.nodes[1], &earlier, log).expect("a comparison is due");
+        assert_eq!(check.missing(&earlier, false, cluster.now), None, "no round can permit a checkpoint");
+        assert_eq!(cluster.take_over(0, &[]), [Check::Hash]);
+        assert_eq!(cluster.stages(), [Stage::Trial; 3]);
+
+        if is_forced {
+            cluster.take_over(0, &[Check::Hash]);
+        } else {
+            (1..3).for_each(|node| cluster.input(node, Input::EtcdHashEqual(cluster.now)));
+            cluster.tick(110);
+        }
+        assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+    }
+}
+
+#[test]
+fn a_round_replaces_a_failed_scan_unless_a_voter_runs_etcd() {
+    let (earlier, log) = (HashCheck::default(), EtcdLog { snapshot_index: RaftIndex::ZERO, bytes: 0, entries_max: 1 });
+    for first in [Etcd, Ringd] {
+        let node = &mut TestCluster::with_policy(&[first, Ringd, Ringd], manual()).nodes[1];
+        let check = EtcdCheck::begin(node, &earlier, Some(log)).expect("a checkpoint is due");
+        assert_eq!(check.falls_back(node, &earlier), first == Ringd);
+    }
+}
+
+#[test]
 fn a_member_that_differs_needs_a_snapshot_after_the_others_have_taken_over() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.input(2, Input::EtcdHashDiffers);

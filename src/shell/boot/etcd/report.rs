@@ -44,8 +44,14 @@ pub fn append(config: &Config, text: &mut String) -> Vec<String> {
     };
 
     let release = ask_release(config, &etcd, &survey);
-    let differs = TrialNotes::read(&config.data_dir).differs_at == Some(etcd.applied.index);
-    let facts = Facts { differs, ..refusals::facts(config, &survey, &space, MemoryBudget::size_of(config), release) };
+    let noted = TrialNotes::read(&config.data_dir);
+    let [differs, learner_differs] =
+        [noted.differs_at, noted.learner_differs_at].map(|at| at == Some(etcd.applied.index));
+    let facts = Facts {
+        differs,
+        learner_differs,
+        ..refusals::facts(config, &survey, &space, MemoryBudget::size_of(config), release)
+    };
     let (errors, notes): (Vec<_>, Vec<_>) = facts.findings().into_iter().partition(|finding| {
         finding.check.weight() != Weight::Note || refusals::prevents_start(config, &survey, finding)
     });

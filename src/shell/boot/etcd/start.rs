@@ -148,9 +148,15 @@ fn restore_notes(config: &Config, survey: &Survey, releases: Releases, files: &T
         notes.imported = Some(in_database);
         node.handle_input(Input::EtcdRelease(notes.release), clock::now());
 
-        notes.differs_at.take_if(|index| *index != in_database || config.force_new_cluster);
-        if notes.differs_at.is_some() {
-            node.handle_input(Input::EtcdHashDiffers, clock::now());
+        notes.equal_at.inspect(|at| node.handle_input(Input::EtcdHashEqual(*at), clock::now()));
+        for (note, input) in [
+            (&mut notes.differs_at, Input::EtcdHashDiffers),
+            (&mut notes.learner_differs_at, Input::EtcdLearnerDiffers),
+        ] {
+            note.take_if(|index| *index != in_database || config.force_new_cluster);
+            if note.is_some() {
+                node.handle_input(input, clock::now());
+            }
         }
     });
     updated.unwrap_or_else(|error| tracing::warn!("{error}"));

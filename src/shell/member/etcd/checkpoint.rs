@@ -54,7 +54,7 @@ pub async fn request(member: &LocalMember) -> bool {
 
     let (number, failures_max) = (requests.made.get(), requests.failures.get() + ATTEMPTS_PER_REQUEST);
     while requests.served.get() < number && mirror.is_active() {
-        if requests.failures.get() >= failures_max || member.node.borrow().stage() == Stage::Differs {
+        if requests.failures.get() >= failures_max || member.node.borrow().differs_from_etcd() {
             return false;
         }
         Timer::new(PAUSE).await;

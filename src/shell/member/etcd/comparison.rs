@@ -11,7 +11,7 @@ use glommio::timer::Timer;
 use ringd_storage::ids::Revision;
 
 use super::checks::run_round;
-use crate::core::etcd::hash_check::{EtcdHash, HashCheck, STORES_HASHES, Verdict};
+use crate::core::etcd::hash_check::{EtcdHash, HashCheck, STORES_HASHES, Verdict, Witnesses};
 use crate::core::input::Input;
 use crate::core::node::etcd_check::{EtcdCheck, Evidence};
 use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
@@ -30,13 +30,15 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const SCANNED_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Interval for checking whether this member has reached etcd's revision, and whether etcd is still connected.
 const CATCH_UP_POLL: Duration = Duration::from_millis(10);
+/// The time that an etcd gets to reach the revision of this member.
+const FOLLOWER_LAG: Duration = Duration::from_millis(500);
 const COMPACTED: &str = "its revision was compacted";
 
 pub(super) struct Comparer {
     member: Rc<LocalMember>,
     tls: Rc<TlsContext>,
     pub(super) earlier: HashCheck,
-    /// The number of failed scans, which selects the etcd member and its URL.
+    /// Rises with each failed scan, and selects the etcd member and its URL.
     failures: usize,
     /// The earliest time for the next scan.
     next_scan: Instant,
@@ -56,11 +58,11 @@ impl Comparer {
         }
     }
 
-    /// The connected etcd members. The leader comes last, because a scan there delays the writes of all clients.
+    /// The connected etcd members, ordered by the clients that a scan delays: none for a learner, and all for the leader.
     fn etcd_members(&self) -> Vec<Rc<Peer>> {
-        let (mut peers, leader) = (self.member.peers.all(), self.member.node.borrow().leader());
+        let (mut peers, node) = (self.member.peers.all(), self.member.node.borrow());
         peers.retain(|peer| peer.runs_etcd());
-        peers.sort_by_key(|peer| peer.id == leader);
+        peers.sort_by_key(|peer| (node.is_voter(peer.id), peer.id == node.leader()));
         peers
     }
 
@@ -83,6 +85,10 @@ impl Comparer {
                 own.upto,
                 peer.id
             );
+            // The difference may be in a later revision.
+            if !member.node.borrow().differs_from_etcd() {
+                self.record_equal().await;
+            }
         }
     }
 
@@ -105,46 +111,73 @@ impl Comparer {
     pub(super) async fn compare(&mut self, check: &mut EtcdCheck) -> Result<(), String> {
         match check.missing(&self.earlier, !self.etcd_members().is_empty(), clock::now()) {
             None => Ok(()),
-            // The checkpoint begins again, because it keeps old versions in memory.
-            Some(Evidence::Scan) if clock::monotonic() < self.next_scan => {
-                Err("etcd may still be computing a hash".to_owned())
-            }
-            Some(Evidence::Scan) => self.scan(check).await.inspect_err(|_| self.failures += 1),
-            Some(Evidence::Round) => {
-                let round = run_round(&self.member, None, Bytes::new()).await;
-                let has_etcd = !self.etcd_members().is_empty();
-                let is_confirmed = round.is_some_and(|round| check.judge_round(&self.earlier, &round, has_etcd));
-                is_confirmed
-                    .then_some(())
-                    .ok_or_else(|| "too few voters have confirmed the state of this member".to_owned())
-            }
+            Some(Evidence::Round) => self.ask_voters(check).await,
+            Some(Evidence::Scan) => match self.scan(check).await {
+                Err(reason) if check.falls_back(&self.member.node.borrow(), &self.earlier) => {
+                    tracing::info!("{reason}; comparing the state with the voters instead");
+                    self.ask_voters(check).await
+                }
+                result => result,
+            },
         }
+    }
+
+    async fn ask_voters(&self, check: &mut EtcdCheck) -> Result<(), String> {
+        let round = run_round(&self.member, None, Bytes::new()).await;
+        let needs_etcd =
+            !self.etcd_members().is_empty() && !check.falls_back(&self.member.node.borrow(), &self.earlier);
+        let is_confirmed = round.is_some_and(|round| check.judge_round(&self.earlier, &round, needs_etcd));
+        is_confirmed.then_some(()).ok_or_else(|| "too few voters have confirmed the state of this member".to_owned())
     }
 
     /// Succeeds if the keys equal those of an etcd member.
     async fn scan(&mut self, check: &mut EtcdCheck) -> Result<(), String> {
-        // The leader is only asked if there is no other etcd, or a second opinion is needed.
+        // The checkpoint begins again, because it keeps old versions in memory.
+        if clock::monotonic() < self.next_scan {
+            return Err("etcd may still be computing a hash".to_owned());
+        }
+
+        // The leader is only asked if there is no other etcd voter, or a second opinion is needed.
         let peers = self.etcd_members();
-        let candidates = if self.earlier.mismatches() > 0 { peers.len() } else { (peers.len() - 1).max(1) };
+        let voters = peers.iter().filter(|peer| self.member.node.borrow().is_voter(peer.id)).count();
+        let candidates = peers.len() - usize::from(voters > 1 && self.earlier.mismatches() == 0);
         let peer = &peers[self.failures % candidates];
 
-        let failed = |reason: &str| format!("the keys can't be compared with etcd member {}: {reason}", peer.id);
-        let etcd = self.ask_newest(peer).await.map_err(|error| failed(&error.to_string()))?;
-        self.catch_up(etcd.revision).await.map_err(failed)?;
-        let own = own_hash(&self.member, etcd).await.map_err(|reason| failed(&reason))?;
+        // Under load, a follower of ringd is always a moment behind, so a new check would fail again.
+        let mut verdict = self.scan_member(check, peer).await;
+        if matches!(verdict, Ok(Verdict::Undecided(_))) && self.earlier.mismatches() == 0 {
+            Timer::new(self.next_scan.saturating_duration_since(clock::monotonic()).max(FOLLOWER_LAG)).await;
+            verdict = self.scan_member(check, peer).await;
+        }
 
-        match check.judge(&mut self.earlier, etcd, own, peers.len()) {
-            Verdict::Equal => {
-                tracing::info!(
-                    hash = own.hash,
-                    "the keys equal those of etcd member {} at revision {}",
-                    peer.id,
-                    own.upto
-                );
-                Ok(())
-            }
+        // A voter only stands in for a learner once.
+        if verdict != Ok(Verdict::Equal) {
+            self.failures += 1;
+        } else if voters < peers.len() && self.member.node.borrow().is_voter(peer.id) {
+            self.failures = self.failures.next_multiple_of(candidates);
+        }
+
+        let failed = |reason: &str| format!("the keys can't be compared with etcd member {}: {reason}", peer.id);
+        match verdict.map_err(|reason| failed(&reason))? {
+            Verdict::Equal => Ok(()),
             Verdict::Undecided(reason) => Err(failed(reason)),
-            Verdict::Differs => {
+            Verdict::Differs => Err("the keys differ from those of etcd".to_owned()),
+        }
+    }
+
+    /// Compares the keys with those of `peer`, and records the verdict.
+    async fn scan_member(&mut self, check: &mut EtcdCheck, peer: &Peer) -> Result<Verdict, String> {
+        let etcd = self.ask_newest(peer).await.map_err(|error| error.to_string())?;
+        self.catch_up(etcd.revision).await?;
+        let own = own_hash(&self.member, etcd).await?;
+
+        let witnesses = Witnesses::like(&self.member.node.borrow(), peer.id);
+        let verdict = check.judge_among(&mut self.earlier, etcd, own, witnesses);
+        if verdict == Verdict::Equal {
+            self.record_equal().await;
+            tracing::info!(hash = own.hash, "the keys equal those of etcd member {} at revision {}", peer.id, own.upto);
+        } else if verdict == Verdict::Differs {
+            if !self.member.node.borrow().differs_from_etcd() {
                 tracing::error!(
                     "this member has the hash {} at revision {}, but etcd member {} has {} at revision {}: start etcd again \
                      on this member, and compare the members with `etcdctl endpoint hashkv --cluster`",
@@ -154,11 +187,25 @@ impl Comparer {
                     etcd.hash,
                     etcd.revision
                 );
-                self.member.disk.mirror.update_notes(|notes, in_database| notes.differs_at = Some(in_database)).await;
-                self.member.input(Input::EtcdHashDiffers);
-                Err("the keys differ from those of etcd".to_owned())
             }
+            self.record_difference(witnesses).await;
         }
+        Ok(verdict)
+    }
+
+    async fn record_equal(&self) {
+        let (mirror, now) = (&self.member.disk.mirror, clock::now());
+        mirror.update_notes(move |notes, _| (notes.equal_at, notes.learner_differs_at) = (Some(now), None)).await;
+        self.member.input(Input::EtcdHashEqual(now));
+    }
+
+    async fn record_difference(&self, witnesses: Witnesses) {
+        let noted = self.member.disk.mirror.update_notes(move |notes, in_database| match witnesses {
+            Witnesses::Voters(_) => notes.differs_at = Some(in_database),
+            Witnesses::Learners(_) => notes.learner_differs_at = Some(in_database),
+        });
+        noted.await;
+        self.member.input(witnesses.difference());
     }
 
     async fn ask_stored(&self, peer: &Peer, compaction: Revision) -> io::Result<EtcdHash> {
@@ -166,7 +213,7 @@ impl Comparer {
         exchange(&mut stream, &request).await
     }
 
-    /// Requests etcd's hash at its newest revision. There is no time limit, because etcd wouldn't stop its scan.
+    /// Requests etcd's hash at its newest revision. A voter has no time limit, because etcd wouldn't stop its scan.
     async fn ask_newest(&mut self, peer: &Peer) -> io::Result<EtcdHash> {
         let (mut stream, request) = transfer::limited(TIMEOUT, self.prepare(peer, "{}")).await?;
         let disconnected = async {
@@ -176,10 +223,12 @@ impl Comparer {
             Err(io::ErrorKind::NotConnected.into())
         };
 
-        let begun = clock::monotonic();
-        let hash = or(exchange(&mut stream, &request), disconnected).await;
-        // After a response, etcd gets as much time for its clients. Without one, its scan may still be running.
         let longest = Duration::from_secs(self.member.node.borrow().state_bytes() / SCANNED_BYTES_PER_SECOND);
+        let limit = (!self.member.node.borrow().is_voter(peer.id)).then_some(TIMEOUT + longest);
+        let begun = clock::monotonic();
+        let hash = transfer::within(limit, or(exchange(&mut stream, &request), disconnected)).await;
+
+        // After a response, etcd gets as much time for its clients. Without one, its scan may still be running.
         let has_ended = hash.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData);
         self.next_scan = clock::monotonic() + if has_ended { begun.elapsed() } else { longest };
         hash

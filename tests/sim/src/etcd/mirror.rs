@@ -1,7 +1,6 @@
 //! Performs the batches of a ringd member's [`Mirror`], and checks that the way back is open until the exchange.
 
 use ringd_core::etcd::mirror::{LogWrite, Mirror};
-use ringd_core::etcd::trial::Stage;
 use ringd_core::etcd::wrap::unwrap;
 use ringd_core::raft::entries::{Append, entry_from_record};
 use ringd_core::raft::message::{MessageType, PeerMessage};
@@ -140,7 +139,7 @@ impl Simulation {
 
         let wrong = if !state.is_exchanged && applied > state.directory.log().last_index() {
             Some("applies an entry that etcd's directory lacks")
-        } else if takes_over && node.stage() == Stage::Differs {
+        } else if takes_over && node.differs_from_etcd() {
             Some("takes over although its hash differs")
         } else if takes_over && heard.any(|(_, at)| at.is_some_and(|at| self.now < at + SILENCE_MIN)) {
             Some("takes over although etcd answers")

@@ -102,6 +102,9 @@ impl Simulation {
                 self.host_faults[usize::from(host)].is_diverged = true;
                 self.give_input(host, Input::EtcdHashDiffers);
             }
+            0..10 if self.stage_of(host) == Some(Stage::Trial) && !self.is_paused(host) => {
+                self.give_input(host, Input::EtcdLearnerDiffers);
+            }
             _ => {}
         }
     }
@@ -111,6 +114,14 @@ impl Simulation {
             self.switch_program(host, Program::Etcd);
         }
 
+        for &host in members {
+            let state = &self.hosts[usize::from(host)];
+            if state.process.as_ref().is_some_and(|process| process.node.facts().learner_differs)
+                && !self.is_paused(host)
+            {
+                self.give_input(host, Input::EtcdHashEqual(state.clock(self.now)));
+            }
+        }
         self.promote_learner();
 
         // After the takeover, an etcd member is as good as stopped, and a member with a cut log waits for all others.

@@ -14,6 +14,7 @@ use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::cluster::cluster_version;
 use crate::core::etcd::checks::Check;
+use crate::core::etcd::trial::Stage;
 use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::outcome::{ProposalFailure, ProposalOutcome};
@@ -52,8 +53,9 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     let alarms: Vec<_> = alarms(front, &node).into_iter().collect();
     let quota = front.member.memory.ceilings().quota;
     // The stage `differs` stands for the check `hash`.
+    let is_in_stage = |check| check == Check::Hash && node.stage() == Stage::Differs;
     let failed: Vec<_> =
-        failed_checks(&node).filter(|check| check.is_problem() && *check != Check::Hash).map(Check::name).collect();
+        failed_checks(&node).filter(|check| check.is_problem() && !is_in_stage(*check)).map(Check::name).collect();
     // Unlike decoders of protobuf, strict decoders of JSON reject a field that etcd doesn't have.
     let is_json = calls.get(id).is_some_and(|call| call.is_json());
     let archive = front.member.disk.archive.as_ref().filter(|_| !is_json);
