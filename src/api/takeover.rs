@@ -7,6 +7,8 @@ use crate::core::etcd::checks::{Check, Checks, Weight};
 use crate::core::etcd::trial::Stage;
 use crate::core::node::takeover::RoundResult;
 
+const NEVER_COMPARED: &str = "this member was never compared with etcd: add an etcd learner for that";
+
 /// Parses the query, in which each parameter `force` names a check.
 pub(crate) fn parse_forced(query: &[u8]) -> Result<Checks, String> {
     let (mut pairs, mut decoded) = (Vec::new(), Vec::new());
@@ -33,17 +35,43 @@ pub(crate) fn render(stage: Stage, result: Option<&RoundResult>, forced: Checks)
     if let Some(result) = result {
         let describe = |check: Check| {
             let of_check = result.findings.iter().filter(|finding| finding.check == check);
-            let findings: Vec<_> = of_check.map(|finding| finding.text.as_str()).collect();
-            let result = match check.weight() {
+            let mut findings: Vec<_> = of_check.map(|finding| finding.text.clone()).collect();
+            let verdict = match check.weight() {
+                _ if findings.is_empty() && check == Check::Hash && result.equal_ago.is_none() => "note",
                 _ if findings.is_empty() => "passed",
                 Weight::Note => "note",
                 _ if check.prevents(forced) => "failed",
                 _ => "forced",
             };
-            json!({ "name": check.name(), "meaning": check.meaning(), "result": result, "findings": findings })
+
+            match result.equal_ago {
+                _ if check != Check::Hash => {}
+                Some(seconds) => findings.push(format!("this member was last equal to etcd {} ago", rounded(seconds))),
+                None if findings.is_empty() => findings.push(NEVER_COMPARED.to_owned()),
+                None => {}
+            }
+            json!({ "name": check.name(), "meaning": check.meaning(), "result": verdict, "findings": findings })
         };
         body["mode"] = if result.is_manual { "manual" } else { "all" }.into();
         body["checks"] = Check::all().map(describe).collect::<Value>();
     }
     format!("{body}\n").into_bytes()
+}
+
+/// A time in the largest unit of which it has at least two.
+fn rounded(seconds: u64) -> String {
+    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
+    match units.into_iter().find(|(length, _)| seconds >= 2 * length) {
+        Some((length, unit)) => format!("{} {unit}", seconds / length),
+        None if seconds == 1 => "1 second".to_owned(),
+        None => format!("{seconds} seconds"),
+    }
+}
+
+#[test]
+fn times_have_one_unit() {
+    assert_eq!(
+        [1, 119, 120, 7200, 300_000].map(rounded),
+        ["1 second", "119 seconds", "2 minutes", "2 hours", "3 days"]
+    );
 }

@@ -83,6 +83,8 @@ pub struct Scrape {
     pub replacement: Option<Replacement>,
     /// The names of the checks that prevent the takeover.
     pub failed_checks: Vec<&'static str>,
+    /// In a trial, when the keys were last equal to those of an etcd member, or 0.
+    pub equal_to_etcd_seconds: Option<u64>,
     pub ringd_version: &'static str,
     /// `io_uring` or `epoll`.
     pub ring: &'static str,

@@ -508,6 +508,11 @@ const TABLE: &[MetricRow] = &[
         Counter(|_, s| float(s.rejoins)),
     ),
     (
+        "ringd_replacement_equal_timestamp_seconds",
+        "In a trial, when the keys of this member were last equal to those of an etcd member, or 0.",
+        LabeledGauges(|_, s| s.equal_to_etcd_seconds.iter().map(|at| (Vec::new(), float(*at))).collect()),
+    ),
+    (
         "ringd_replacement_etcd_members",
         "In a trial, the IDs of the connected members that run etcd, as the label member.",
         LabeledGauges(|_, s| {

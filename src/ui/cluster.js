@@ -2,7 +2,7 @@
 // history, so charts begin when the page is opened.
 
 import { listMembers, request, setup } from './api.js';
-import { pause, plural } from './dom.js';
+import { ago, pause, plural } from './dom.js';
 
 const EVERY = 5000;
 const KEPT = 10 * 60 * 1000;
@@ -169,6 +169,8 @@ export function summary() {
 	if (stage(own)) {
 		const wayBack = last(own).ringd_replacement_way_back_open ? 'open' : 'closed';
 		facts.push(`${stage(own) === 'taken-over' ? 'taken over from etcd' : 'trial beside etcd'}, the way back is ${wayBack}`);
+		const equalAt = last(own).ringd_replacement_equal_timestamp_seconds;
+		if (stage(own) === 'trial') facts.push(equalAt ? `equal to etcd ${ago(equalAt * 1000)}` : 'not yet confirmed by etcd');
 	}
 	const quota = highest('etcd_server_quota_backend_bytes');
 	if (quota) {

@@ -17,7 +17,8 @@ const RULE_TESTS: &str = "tests/operation/alerts.test.yml";
 const DASHBOARD: &str = "tools/packaging/monitoring/dashboard.json";
 
 /// Only a cluster that comes from etcd has these metrics. `tests/replace` checks them.
-const AFTER_ETCD: [&str; 4] = [
+const AFTER_ETCD: [&str; 5] = [
+    "ringd_replacement_equal_timestamp_seconds",
     "ringd_replacement_etcd_members",
     "ringd_replacement_failed_checks",
     "ringd_replacement_stage",

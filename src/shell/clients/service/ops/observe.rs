@@ -35,6 +35,9 @@ pub fn scrape(front: &Frontend) -> Scrape {
         format_level: node.format_level().get(),
         etcd_version: front.reported_version(),
         replacement: replacement(front, &node),
+        equal_to_etcd_seconds: node
+            .is_in_trial()
+            .then(|| node.equal_to_etcd_at().map_or(0, |at| at.get() / 1_000_000_000)),
         failed_checks: failed_checks(&node).map(Check::name).collect(),
         ringd_version: env!("CARGO_PKG_VERSION"),
         ring: front.services.ring.name(),
