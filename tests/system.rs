@@ -102,14 +102,17 @@ pub mod replace {
     mod backup;
     mod checkpoints;
     mod crashes;
+    mod databases;
     mod empty;
     mod files;
     mod following;
+    mod learner;
     mod leases;
     mod manual;
     mod peers;
     mod protection;
     mod random_logs;
+    mod recovery;
     mod single;
     mod status;
     mod takeover;

@@ -172,7 +172,7 @@ fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
 }
 
 /// Replaces all occurrences of a text in a file, and returns the new content.
-fn replace_in(file: &Path, old: &str, new: &str) -> Vec<u8> {
+pub(super) fn replace_in(file: &Path, old: &str, new: &str) -> Vec<u8> {
     let mut bytes = std::fs::read(file).unwrap();
     let found: Vec<_> = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(old.as_bytes())).collect();
     assert!(!found.is_empty(), "{old} is in the file");
@@ -272,4 +272,31 @@ fn compactions_cause_no_scans_of_etcd() {
     let log = cluster.log(1);
     let (scans, checkpoints) = (log.matches("the keys equal those of etcd").count(), log.matches(SAVED).count());
     assert!(scans <= 1 + checkpoints, "{log}");
+}
+
+#[test]
+fn the_hashes_at_the_revisions_of_compactions_equal_those_of_etcd() {
+    let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
+    cluster.start_etcd();
+    cluster.put(0, "lasting", "value");
+    cluster.replace(1, Ringd);
+
+    let revisions = [0, 1, 2, 3].map(|round| {
+        cluster.put(0, "changed", "value");
+        let put = cluster.put(0, "deleted", "value");
+        let revision =
+            if round % 2 == 0 { put } else { revision(&cluster.call(0, &delete_request("deleted", "")).header) };
+        cluster.call_once(0, &CompactionRequest { revision, physical: true }, "compacted");
+        revision
+    });
+
+    // etcd stores the hash of a compaction before it begins the next one. 3.4 stores none.
+    cluster.wait_for_reads(1);
+    for &revision in &revisions[..3] {
+        let [expected, found] = [0, 1].map(|member| {
+            let response = cluster.try_call(member, &HashKVRequest { revision });
+            response.map(|found| (found.hash, found.compact_revision)).map_err(|error| error.code)
+        });
+        assert_eq!(found, expected, "revision {revision}");
+    }
 }

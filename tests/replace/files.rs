@@ -6,8 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::etcd::wal_reader::{self, WalReader};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::parse_spare_name;
 use ringd_storage::snapshot::parse_snapshot_name;
 use ringd_testkit::v3::put_request;
@@ -142,6 +144,39 @@ fn a_member_with_a_full_disk_waits_and_keeps_the_way_back() {
     cluster.kill(2);
     cluster.start(2, Etcd);
     cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn a_member_that_lacks_space_fails_the_check_but_starts_again() {
+    let mut cluster = Replacement::new(1, &["--election-timeout=1000"]);
+    let mounts = Mounts::new(&cluster, "mkdir disk; mount -t tmpfs -o size=400m tmpfs disk");
+    cluster.nodes[0].data_dir = mounts.root.join("disk/m0");
+    cluster.is_manual = true;
+    cluster.start_etcd();
+    (0..30).for_each(|number| _ = cluster.put(0, &number.to_string(), &"x".repeat(1 << 20)));
+    cluster.replace(0, Ringd);
+    cluster.take_over(0, &["--dry-run"], Ok("enough space"));
+
+    // This is enough for writes, but not for a checkpoint beside them.
+    let filler = File::create(mounts.root.join("disk/filler")).unwrap();
+    let leave_room = |cluster: &Replacement| {
+        let directories = EtcdDir::inspect(&cluster.nodes[0].data_dir, None).unwrap().own_directories();
+        let [wal, snap] = directories.map(|path| FsMedium::open(&path.unwrap()).unwrap());
+        let room = Usage::measure(&wal, &snap).unwrap().snapshots_room();
+        std::io::copy(&mut std::io::repeat(0).take(room.saturating_sub(130 << 20)), &mut &filler).unwrap();
+    };
+    cluster.kill(0);
+    leave_room(&cluster);
+    cluster.start(0, Ringd);
+    cluster.put(0, "key", "value");
+    cluster.take_over(0, &["--dry-run"], Err("besides etcd's files"));
+
+    // After etcd has run, it should stay.
+    cluster.replace(0, Etcd);
+    cluster.put(0, "key", "value");
+    cluster.stop(0);
+    leave_room(&cluster);
+    assert!(cluster.refused(0, Ringd).contains("(check disk)"));
 }
 
 #[test]

@@ -66,14 +66,7 @@ fn describe(cluster: &Replacement, member: usize) -> Vec<String> {
 
 /// Adds a member as a learner, and promotes it. Both requests go to a follower.
 fn add_member(cluster: &mut Replacement, follower: usize) -> usize {
-    let new = cluster.prepare_member();
-    let peer_urls = vec![cluster.nodes[new].peer_url.clone()];
-    cluster.call_once(follower, &MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true }, "already exists");
-    for member in cluster.running() {
-        wait_until("the learner", || cluster.member_list(member).iter().any(|known| known.peer_urls == peer_urls));
-    }
-
-    cluster.nodes[new].flags.push("--initial-cluster-state=existing".to_owned());
+    let new = cluster.add_learner(follower);
     cluster.launch(new, Ringd);
     let id = cluster.id(new);
     wait_until("the promotion", || {

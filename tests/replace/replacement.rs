@@ -13,6 +13,7 @@ use prost::Message;
 use ringd_messages::v3::*;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::disk::text;
 use ringd_testkit::grpc::{GrpcClient, GrpcStatus};
 use ringd_testkit::v3::{ApiRequest, Metadata, put_request, range_request, revision};
 use ringd_testkit::{
@@ -331,6 +332,18 @@ impl Replacement {
         command.args(["--command-timeout=60s", "--dial-timeout=60s"]).args(args).output().expect("ringctl runs")
     }
 
+    /// Runs `snapshot save` on a member that has all acknowledged writes, and returns the file.
+    pub fn save_snapshot(&self, member: usize) -> PathBuf {
+        self.wait_for_reads(member);
+        let path = self.scratch.path().join(format!("m{member}.db"));
+        let user = self.login.map(|(name, password)| format!("--user={name}:{password}"));
+        let args: Vec<_> = ["snapshot", "save", text(&path)].into_iter().chain(user.as_deref()).collect();
+
+        let output = self.ctl(member, &args);
+        assert!(output.status.success(), "{output:?}");
+        path
+    }
+
     /// Repeats `ringctl takeover` until it succeeds or fails with this text, because members need a moment to connect.
     pub fn take_over(&self, member: usize, args: &[&str], expected: Result<&str, &str>) {
         let (begun, Ok(part) | Err(part)) = (Instant::now(), expected);
@@ -398,11 +411,20 @@ impl Replacement {
     /// Adds a voter with a request to the member `asked`, without starting it. etcd refuses that for five seconds after a
     /// member's start, unless it has `--strict-reconfig-check=false`.
     pub fn add_voter(&mut self, asked: usize) -> usize {
+        self.add_as(asked, false)
+    }
+
+    /// Like [`Self::add_voter`], for a learner.
+    pub fn add_learner(&mut self, asked: usize) -> usize {
+        self.add_as(asked, true)
+    }
+
+    fn add_as(&mut self, asked: usize, is_learner: bool) -> usize {
         let member = self.prepare_member();
         self.nodes[member].flags.push("--initial-cluster-state=existing".to_owned());
 
         let peer_urls = vec![self.nodes[member].peer_url.clone()];
-        self.call_once(asked, &MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: false }, "already exists");
+        self.call_once(asked, &MemberAddRequest { peer_urls: peer_urls.clone(), is_learner }, "already exists");
 
         // The new member may ask any of them for the list.
         for other in self.running() {
