@@ -103,6 +103,7 @@ pub mod tls {
     mod clients;
     mod expiry;
     mod listeners;
+    mod logins;
     mod members;
     mod proxy;
     mod refusals;

@@ -100,6 +100,7 @@ pub mod replace {
 
     mod auth;
     mod backup;
+    mod certificates;
     mod checkpoints;
     mod crashes;
     mod databases;

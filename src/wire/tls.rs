@@ -192,6 +192,11 @@ impl TlsSession {
         self.tls.peer_certificates().unwrap_or_default()
     }
 
+    /// The protocol that both sides have agreed on (ALPN).
+    pub(crate) fn protocol(&self) -> Option<&[u8]> {
+        self.tls.alpn_protocol()
+    }
+
     /// The server name that the client has requested (SNI), or an empty text.
     pub fn server_name(&self) -> &str {
         match &self.tls {

@@ -161,11 +161,17 @@ pub struct HashPlan {
     password: String,
 }
 
+#[derive(Debug)]
+struct CertificateUser {
+    name: Rc<str>,
+    is_direct: bool,
+}
+
 /// The user in the client certificate of a connection, and the results of its last password tasks.
 #[derive(Debug, Default)]
 pub struct Caller {
     /// The user in the client certificate, who may not exist. Boxed, because few connections have one.
-    certificate_user: OnceCell<Box<Rc<str>>>,
+    certificate_user: OnceCell<Box<CertificateUser>>,
     rejected: RefCell<Vec<Rejection>>,
     /// The hash of a new password that is about to be stored.
     hashed: RefCell<Option<(Fingerprint, String)>>,
@@ -379,12 +385,17 @@ impl Credentials {
 }
 
 impl Caller {
-    pub fn set_certificate_user(&self, user: &Rc<str>) {
-        self.certificate_user.get_or_init(|| Box::new(Rc::clone(user)));
+    pub fn set_certificate_user(&self, user: &Rc<str>, is_direct: bool) {
+        self.certificate_user.get_or_init(|| Box::new(CertificateUser { name: Rc::clone(user), is_direct }));
     }
 
     pub fn certificate_user(&self) -> Option<&Rc<str>> {
-        self.certificate_user.get().map(|user| &**user)
+        self.certificate_user.get().map(|user| &user.name)
+    }
+
+    /// Whether all requests of the connection come from the owner of its certificate.
+    pub fn is_direct(&self) -> bool {
+        self.certificate_user.get().is_some_and(|user| user.is_direct)
     }
 
     /// Remembers that credentials are wrong.

@@ -3,10 +3,11 @@
 //! | API | first choice | otherwise |
 //! |---|---|---|
 //! | v2 | a password | the client certificate, if its user exists, except in JSON calls |
-//! | v3 | a token | in HTTP requests that aren't calls, a password; in gRPC calls, the client certificate |
+//! | v3 | a token | in HTTP requests that aren't calls, a password; in gRPC calls and for direct clients, the client certificate |
 //!
 //! A proxy for HTTP presents its own certificate, and etcd's clients rely on the fact that this opens no v3 key. Whoever can send
-//! gRPC calls through a proxy has the certificate's permissions in etcd, too.
+//! gRPC calls through a proxy has the certificate's permissions in etcd, too. A browser presents its certificate for any web page.
+//! ringctl is neither, and says so in the TLS handshake ([`ringd_trust::DIRECT_HTTP_1`]).
 
 use std::rc::Rc;
 
@@ -100,7 +101,7 @@ pub fn identify(credentials: &Credentials, tokens: &Tokens, node: &Node, api: Ap
 
     let certified = proofs.caller.certificate_user().filter(|user| match api {
         Api::V2 => proofs.kind != RequestKind::Json && api.password_hash(node, user).is_some(),
-        Api::V3 => proofs.kind == RequestKind::Grpc && !user.is_empty(),
+        Api::V3 => (proofs.kind == RequestKind::Grpc || proofs.caller.is_direct()) && !user.is_empty(),
     });
     certified.map_or(Sender::Guest, |user| Sender::Certified(Rc::clone(user)))
 }

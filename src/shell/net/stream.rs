@@ -166,6 +166,11 @@ impl Stream {
     pub fn user(&self) -> Option<&Rc<str>> {
         if let Self::Tls(secured) = self { secured.user.as_ref() } else { None }
     }
+
+    /// Whether the client has chosen [`ringd_trust::DIRECT_HTTP_1`].
+    pub fn is_direct(&self) -> bool {
+        matches!(self, Self::Tls(secured) if secured.session.protocol() == Some(ringd_trust::DIRECT_HTTP_1))
+    }
 }
 
 impl AsyncRead for Stream {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use ringd_input::{pem, why_no_pem};
-use ringd_trust::Trust;
+use ringd_trust::{DIRECT_HTTP_1, Trust};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -41,6 +41,8 @@ struct LoadedCertificates {
     roots: Option<Vec<CertificateDer<'static>>>,
     /// Whether all servers are accepted.
     is_unverified: bool,
+    /// See [`Tls::direct`].
+    is_direct: bool,
     config: OnceLock<Result<Arc<ClientConfig>, String>>,
 }
 
@@ -76,8 +78,14 @@ impl Tls {
 
     /// The same client certificate, but without verification of servers, so that any server may receive the requests.
     pub fn unverified(&self) -> Tls {
-        let identity = self.0.identity.as_ref().map(|(chain, key)| (chain.clone(), key.clone_key()));
-        Tls(Arc::new(LoadedCertificates { identity, is_unverified: true, ..LoadedCertificates::default() }))
+        Tls(Arc::new(LoadedCertificates { is_unverified: true, ..self.0.unconfigured() }))
+    }
+
+    /// The same settings, with which ringd accepts the client certificate as a login in all requests. Not for programs that forward
+    /// the requests of others.
+    #[doc(hidden)]
+    pub fn direct(&self) -> Tls {
+        Tls(Arc::new(LoadedCertificates { is_direct: self.0.identity.is_some(), ..self.0.unconfigured() }))
     }
 
     /// The rustls configuration, for programs that handle connections themselves.
@@ -98,6 +106,11 @@ impl Tls {
 }
 
 impl LoadedCertificates {
+    fn unconfigured(&self) -> Self {
+        let identity = self.identity.as_ref().map(|(chain, key)| (chain.clone(), key.clone_key()));
+        Self { identity, roots: self.roots.clone(), config: OnceLock::new(), ..*self }
+    }
+
     fn configure(&self) -> Result<Arc<ClientConfig>, String> {
         let provider = Arc::new(ringd_trust::provider());
         let verifier: Arc<dyn ServerCertVerifier> =
@@ -111,10 +124,15 @@ impl LoadedCertificates {
             .map_err(|e| e.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        let config = match identity.transpose()? {
+        let mut config = match identity.transpose()? {
             None => builder.with_no_client_auth(),
             Some(identity) => builder.with_client_cert_resolver(identity),
         };
+
+        if self.is_direct {
+            // Other servers reject a client with which they have no protocol in common.
+            config.alpn_protocols = vec![DIRECT_HTTP_1.to_vec(), b"http/1.1".to_vec()];
+        }
         Ok(Arc::new(config))
     }
 

@@ -40,6 +40,11 @@ use certificate::{CertificateUse, may_sign, parse, short_key};
 pub use certificate::{common_name, subject, validity};
 pub use words::{Hosts, rfc3339, words};
 
+/// The name in ALPN for HTTP/1.1 from a *direct* client, which sends only the requests of its certificate's owner. Unlike a header,
+/// it can be chosen neither by a web page nor by the client of a proxy.
+#[doc(hidden)]
+pub const DIRECT_HTTP_1: &[u8] = b"ringd-direct-http/1.1";
+
 /// The cipher suites, key exchanges and signature algorithms of all TLS connections.
 #[must_use]
 pub fn provider() -> CryptoProvider {

@@ -300,7 +300,7 @@ impl Engine {
         conn.is_secure.set(stream.is_secure());
         conn.address.set(address);
         if let Some(user) = stream.user() {
-            conn.caller.set_certificate_user(user);
+            conn.caller.set_certificate_user(user, stream.is_direct());
         }
 
         let transport = Transport::Http1(Box::default());

@@ -18,7 +18,7 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use ringd_input::{pem, why_no_pem};
 use ringd_storage::dir::ownership::{create_file, create_subdirectory};
-use ringd_trust::Trust;
+use ringd_trust::{DIRECT_HTTP_1, Trust};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -296,7 +296,7 @@ fn server_config(settings: &TlsSettings, purpose: TlsPurpose) -> Result<Arc<Serv
     };
     let mut config = builder.with_cert_resolver(identity);
     config.alpn_protocols = match purpose {
-        TlsPurpose::Clients => vec![HTTP_2.to_vec(), HTTP_1.to_vec()],
+        TlsPurpose::Clients => vec![HTTP_2.to_vec(), DIRECT_HTTP_1.to_vec(), HTTP_1.to_vec()],
         TlsPurpose::Members | TlsPurpose::Proxied => vec![HTTP_1.to_vec()],
     };
     // The server's preferences determine the cipher suite.

@@ -58,7 +58,8 @@ impl Invocation {
     fn tls(&self) -> Result<Tls, V2Exit> {
         let [cert, key, ca] =
             ["cert-file", "key-file", "ca-file"].map(|name| self.setting(name, input::variable).map(PathBuf::from));
-        Tls::load(cert.as_deref(), key.as_deref(), ca.as_deref()).map_err(|error| output::plain_error(&error))
+        let tls = Tls::load(cert.as_deref(), key.as_deref(), ca.as_deref());
+        Ok(tls.map_err(|error| output::plain_error(&error))?.direct())
     }
 
     /// The login `USER:PASSWORD` from `--username`, or else from the first endpoint URL that has one. Asks for a missing

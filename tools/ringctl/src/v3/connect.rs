@@ -96,7 +96,7 @@ fn certificates(flags: &FlagValues, names: [&str; 3]) -> Result<(Tls, bool), V3E
     let paths = names.map(|name| flags.text(name).map(PathBuf::from));
     let [cert, key, ca] = paths.each_ref().map(|path| path.as_deref().map(Path::new));
     let tls = Tls::load(cert, key, ca).map_err(V3Error::arguments)?;
-    Ok((tls, paths.iter().any(Option::is_some)))
+    Ok((tls.direct(), paths.iter().any(Option::is_some)))
 }
 
 /// `HOST:PORT`, or a URL.
