@@ -12,6 +12,7 @@ pub mod comparison;
 mod compat;
 pub mod container;
 mod error;
+mod features;
 pub mod file;
 pub mod flags;
 mod go_flags;
@@ -224,6 +225,7 @@ impl SettingValues {
         let limits = self.limits(request_bytes_max)?;
 
         let log = self.log()?;
+        let features = self.features();
 
         let client_tls = self.tls(&data_dir, "client", &listen_client_urls)?;
         let peer_tls = self.tls(&data_dir, "peer", &listen_peer_urls)?;
@@ -269,7 +271,7 @@ impl SettingValues {
             skip_unreadable_entries: self.bool(flag!("ringd-skip-unreadable-entries")),
             allow_old_etcd: self.bool(flag!("ringd-allow-old-etcd")),
             is_takeover_manual: self.has(choice!("ringd-takeover", "manual")),
-            comparison: self.comparison(),
+            comparison: self.comparison(features),
             strict_reconfig_check: self.bool(flag!("strict-reconfig-check")),
             learners_max: self.uint(flag!("max-learners")),
             // 0 means the default, as in etcd.

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::error::StartupNotice;
-use super::go_flags::parse_bool;
+use super::features::Features;
 use super::name::flag;
 use super::settings::SettingValues;
 
@@ -22,33 +21,14 @@ pub struct ComparisonSettings {
 }
 
 impl SettingValues {
-    /// A feature gate takes precedence over the older flag for the same feature.
-    pub(super) fn comparison(&mut self) -> ComparisonSettings {
-        let mut at_start = self.bool(flag!("experimental-initial-corrupt-check"));
-        let mut after_compaction = self.bool(flag!("experimental-compact-hash-check-enabled"));
-
-        let mut ignored = Vec::new();
-        for gate in self.list(flag!("feature-gates")) {
-            match gate.split_once('=').map(|(name, value)| (name.trim(), parse_bool(value.trim()))) {
-                Some(("InitialCorruptCheck", Ok(is_on))) => at_start = is_on,
-                Some(("CompactHashCheck", Ok(is_on))) => after_compaction = is_on,
-                _ => ignored.push(gate),
-            }
-        }
-        if !ignored.is_empty() {
-            self.notices.push(StartupNotice::Warn(format!(
-                "--feature-gates has no effect for {:?}: ringd only has InitialCorruptCheck and CompactHashCheck, which can be \
-                 true or false",
-                ignored.join(",")
-            )));
-        }
-
+    pub(super) fn comparison(&self, features: Features) -> ComparisonSettings {
         let time = |name| Some(self.duration(name)).filter(|time| !time.is_zero());
         ComparisonSettings {
             interval: time(flag!("corrupt-check-time")),
-            interval_after_compaction: after_compaction
+            interval_after_compaction: features
+                .compact_hash_check
                 .then(|| time(flag!("compact-hash-check-time")).unwrap_or(AFTER_COMPACTION_DEFAULT)),
-            at_start,
+            at_start: features.initial_corrupt_check,
         }
     }
 }
