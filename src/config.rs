@@ -235,6 +235,7 @@ impl SettingValues {
             data_dir,
             client_tls,
             peer_tls,
+            local_peer_address: self.local_peer_address(features, &initial_advertise_peer_urls),
             peer_secret_file: self.path(flag!("ringd-peer-secret-file")),
             wal_dir: self.path(flag!("wal-dir")),
             listen_client_urls,

@@ -125,6 +125,7 @@ pub mod tls {
     pub mod invalid;
     pub mod raw;
 
+    mod addresses;
     mod etcd;
     mod joins;
     mod kinds;

@@ -337,7 +337,7 @@ pub const FLAGS: &[Flag] = &[
     flag("proxy-write-timeout", Uint, "5000", Proxy, Effective, "Time in which a member must accept further data of a request from the v2 proxy, in milliseconds. 0 means no limit."),
     flag("proxy-read-timeout", Uint, "0", Proxy, Effective, "Time in which a member must send further data of a response to the v2 proxy, in milliseconds. 0 means no limit, which watches need."),
 
-    flag("feature-gates", Text, "", Tuning, Effective, "Features of etcd 3.6 and later, in the form NAME=true,NAME=false. InitialCorruptCheck and CompactHashCheck take precedence over --experimental-initial-corrupt-check and --experimental-compact-hash-check-enabled. Other features have no effect."),
+    flag("feature-gates", Text, "", Tuning, Effective, "Features of etcd 3.6 and later, in the form NAME=true,NAME=false. InitialCorruptCheck and CompactHashCheck take precedence over --experimental-initial-corrupt-check and --experimental-compact-hash-check-enabled. With SetMemberLocalAddr, a member connects to the others from the first IP address in --initial-advertise-peer-urls that isn't loopback or unspecified. Other features have no effect."),
     flag("watch-progress-notify-interval", Duration, "10m", Tuning, Effective, "Interval at which a v3 watch without events receives progress notifications, if its client has asked for them. At least 100ms."),
     flag("backend-bbolt-freelist-type", Text, "map", Tuning, NO_BBOLT, "Type of the free list in etcd's database."),
     flag("backend-batch-interval", Text, "", Tuning, NO_BBOLT, "Maximum time between two commits of etcd's database."),

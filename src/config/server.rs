@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub struct Config {
     pub initial_cluster_state: ClusterState,
     pub client_tls: TlsSettings,
     pub peer_tls: TlsSettings,
+    /// The address from which this member connects to the others. `None` leaves the choice to the kernel.
+    pub local_peer_address: Option<IpAddr>,
     pub peer_secret_file: Option<PathBuf>,
     /// Part of the input from which the cluster ID is derived.
     pub initial_cluster_token: String,

@@ -903,6 +903,24 @@ fn flags_and_feature_gates_control_the_comparison_of_states() {
     assert!(notices.iter().any(|notice| matches!(notice, StartupNotice::Warn(text) if text.contains(ignored))));
 }
 
+#[test]
+fn members_connect_from_the_first_advertised_address_that_others_can_reach() {
+    let address = |flags: &[&str], urls| {
+        let config = valid(&[flags, &["--initial-advertise-peer-urls", urls]].concat());
+        config.local_peer_address.map(|address| address.to_string()).unwrap_or_default()
+    };
+    let gate = "--feature-gates=SetMemberLocalAddr=true";
+
+    assert_eq!(
+        address(&[gate], "http://0.0.0.0:1,http://127.0.0.2:1,http://192.0.2.1:1,http://192.0.2.2:1"),
+        "192.0.2.1"
+    );
+    assert_eq!(address(&[gate], "http://[2001:db8::1]:1"), "2001:db8::1");
+    assert_eq!(address(&[gate], "http://[::1]:1,http://node.example:1"), "");
+    assert_eq!(address(&["--feature-gates=SetMemberLocalAddr=false"], "http://192.0.2.1:1"), "");
+    assert_eq!(address(&[], "http://192.0.2.1:1"), "");
+}
+
 fn from_file(text: &str) -> Config {
     let variables = [("HOSTNAME".into(), "box".into())];
     Config::parse(["--config-file=f.yml".into()], variables, |_| Ok(text.to_owned()))

@@ -79,6 +79,8 @@ pub struct Scrape {
     pub format_level: u32,
     /// The version of etcd whose API ringd implements.
     pub etcd_version: String,
+    /// Whether `SetMemberLocalAddr` is in effect.
+    pub has_local_peer_address: bool,
     /// `None` unless the cluster comes from etcd.
     pub replacement: Option<Replacement>,
     /// The names of the checks that prevent the takeover.

@@ -218,9 +218,9 @@ const TABLE: &[MetricRow] = &[
     (
         "etcd_server_feature_enabled",
         "1 if ringd works like etcd with this feature enabled, else 0.",
-        LabeledGauges(|_, _| {
+        LabeledGauges(|_, s| {
             let labels = |name: &str, stage: &str| vec![("name", name.to_owned()), ("stage", stage.to_owned())];
-            FEATURES.iter().map(|(name, stage, is_on)| (labels(name, stage), flag(*is_on))).collect()
+            features(s).iter().map(|(name, stage, is_on)| (labels(name, stage), flag(*is_on))).collect()
         }),
     ),
     ("etcd_server_has_leader", "1 if a leader is known, else 0.", Gauge(|_, s| flag(s.has_leader))),
@@ -609,17 +609,19 @@ const TABLE: &[MetricRow] = &[
 
 /// etcd's feature gates: the name, the stage, and whether ringd works as etcd does with the feature. ringd always checks its
 /// data, keeps the remaining time of leases, and renews them without waiting for the writes in progress.
-const FEATURES: [(&str, &str, bool); 9] = [
-    ("CompactHashCheck", "ALPHA", true),
-    ("FastLeaseKeepAlive", "BETA", true),
-    ("InitialCorruptCheck", "ALPHA", true),
-    ("LeaseCheckpoint", "ALPHA", true),
-    ("LeaseCheckpointPersist", "ALPHA", true),
-    ("PriorityRequest", "ALPHA", false),
-    ("SetMemberLocalAddr", "ALPHA", false),
-    ("StopGRPCServiceOnDefrag", "ALPHA", false),
-    ("TxnModeWriteWithSharedBuffer", "BETA", false),
-];
+fn features(scrape: &Scrape) -> [(&'static str, &'static str, bool); 9] {
+    [
+        ("CompactHashCheck", "ALPHA", true),
+        ("FastLeaseKeepAlive", "BETA", true),
+        ("InitialCorruptCheck", "ALPHA", true),
+        ("LeaseCheckpoint", "ALPHA", true),
+        ("LeaseCheckpointPersist", "ALPHA", true),
+        ("PriorityRequest", "ALPHA", false),
+        ("SetMemberLocalAddr", "ALPHA", scrape.has_local_peer_address),
+        ("StopGRPCServiceOnDefrag", "ALPHA", false),
+        ("TxnModeWriteWithSharedBuffer", "BETA", false),
+    ]
+}
 
 const NANOS_PER_SECOND: f64 = 1e9;
 

@@ -184,7 +184,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
 
     let open_tls = |settings, urls: &[Url], purpose| {
         let hosts = urls.iter().map(|url| url.host().to_owned()).collect();
-        TlsContext::open(settings, hosts, purpose, Rc::default()).map(Rc::new).map_err(StartError::Config)
+        TlsContext::open(settings, hosts, purpose, Rc::default()).map_err(StartError::Config)
     };
     let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls[..]].concat();
     let no_tls = TlsSettings::default();
@@ -197,6 +197,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         opened => opened?,
     };
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
+    let (client_tls, peer_tls) = (Rc::new(client_tls), Rc::new(peer_tls.connecting_from(config.local_peer_address)));
 
     let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
     let callers = Callers::new(secret.clone(), token_hash(&config.initial_cluster_token));

@@ -3,7 +3,7 @@
 //! Host names are resolved for each connection, because their addresses may change.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub async fn reach(tls: &TlsContext, url: &Url) -> io::Result<Stream> {
 /// # Errors
 /// See [`reach`].
 pub async fn reach_within(tls: &TlsContext, url: &Url, limit: Duration) -> io::Result<Stream> {
-    let socket = connect_socket(url, limit).await?;
+    let socket = connect_socket_from(tls.local_address(), url, limit).await?;
     if url.is_secure() { tls::handshake::dial(tls, url, socket).await } else { Ok(Stream::Plain(socket)) }
 }
 
@@ -46,12 +46,22 @@ pub async fn reach_within(tls: &TlsContext, url: &Url, limit: Duration) -> io::R
 /// # Errors
 /// Errors of the resolver and the kernel.
 pub async fn connect_socket(url: &Url, limit: Duration) -> io::Result<Socket> {
+    connect_socket_from(None, url, limit).await
+}
+
+async fn connect_socket_from(local: Option<IpAddr>, url: &Url, limit: Duration) -> io::Result<Socket> {
     if let Some(path) = url.socket_path() {
         return connect_unix_socket(&path, limit).await;
     }
+
+    // Addresses of the other IP version can't be reached from `local`, so they are the last resort.
+    let source_for = |address: &SocketAddr| local.filter(|local| local.is_ipv4() == address.is_ipv4());
+    let mut addresses = resolve(url).await?;
+    addresses.sort_by_key(|address| source_for(address).is_none());
+
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{} has no address", url.host()));
-    for address in resolve(url).await? {
-        match Socket::connect(address, limit).await {
+    for address in addresses {
+        match Socket::connect(source_for(&address), address, limit).await {
             Ok(stream) => {
                 stream.send_at_once();
                 stream.watch_peer(SILENCE_LIMIT);

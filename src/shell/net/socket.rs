@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -16,8 +16,8 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, SocketFlags, SocketType, accept_with, connect,
-    getpeername, ipproto, recv, send, sendmsg, shutdown, socket_with, sockopt,
+    AddressFamily, RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, SocketFlags, SocketType, accept_with, bind,
+    connect, getpeername, ipproto, recv, send, sendmsg, shutdown, socket_with, sockopt,
 };
 
 use super::transfer::limited;
@@ -43,14 +43,21 @@ impl Socket {
         Ok(Self { readiness: Poller::here()?.watch(&socket)?, socket })
     }
 
-    /// Connects to an address within `limit`.
+    /// Connects to an address within `limit`. Without `local`, the kernel chooses the source address.
     ///
     /// # Errors
     /// The error of the kernel, or `TimedOut`.
-    pub async fn connect(address: SocketAddr, limit: Duration) -> io::Result<Self> {
+    pub async fn connect(local: Option<IpAddr>, address: SocketAddr, limit: Duration) -> io::Result<Self> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
+        if let Some(local) = local {
+            bind(&socket, &SocketAddr::new(local, 0)).map_err(|error| {
+                let remedy = "advertise an address of this host, or turn SetMemberLocalAddr off";
+                io::Error::new(error.kind(), format!("cannot connect from {local}: {error}: {remedy}"))
+            })?;
+        }
+
         match connect(&socket, &address) {
             Ok(()) | Err(Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
@@ -278,7 +285,7 @@ mod tests {
 
     async fn pair() -> (Socket, Socket) {
         let (listener, address) = listener();
-        let (accepted, connected) = zip(listener.accept(), Socket::connect(address, LIMIT)).await;
+        let (accepted, connected) = zip(listener.accept(), Socket::connect(None, address, LIMIT)).await;
         (accepted.expect("accepted"), connected.expect("connected"))
     }
 
@@ -359,7 +366,7 @@ mod tests {
         run(async {
             let (listener, address) = listener();
             drop(listener);
-            let error = Socket::connect(address, LIMIT).await.err().expect("no socket listens there");
+            let error = Socket::connect(None, address, LIMIT).await.err().expect("no socket listens there");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         });
     }

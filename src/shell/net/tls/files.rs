@@ -9,6 +9,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -64,6 +65,7 @@ pub enum TlsPurpose {
 pub struct TlsContext {
     settings: TlsSettings,
     purpose: TlsPurpose,
+    local_address: Option<IpAddr>,
     server: RefCell<Option<Arc<ServerConfig>>>,
     /// Created for the first outgoing connection.
     client: RefCell<Option<Arc<ClientConfig>>>,
@@ -109,12 +111,23 @@ impl TlsContext {
             validities: RefCell::new(validities),
             settings,
             purpose,
+            local_address: None,
             server: RefCell::new(server),
             client: RefCell::default(),
             known_stamp: RefCell::new(known_stamp),
             worker,
             rejection_limit: LogLimit::default(),
         })
+    }
+
+    /// Sets the source of all outgoing connections, also of those without TLS. Members compare it with the certificate.
+    #[must_use]
+    pub fn connecting_from(self, local_address: Option<IpAddr>) -> Self {
+        Self { local_address, ..self }
+    }
+
+    pub fn local_address(&self) -> Option<IpAddr> {
+        self.local_address
     }
 
     /// The configuration for incoming connections. `None` without a certificate.

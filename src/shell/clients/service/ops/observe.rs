@@ -34,6 +34,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         },
         format_level: node.format_level().get(),
         etcd_version: front.reported_version(),
+        has_local_peer_address: front.tls.iter().any(|tls| tls.local_address().is_some()),
         replacement: replacement(front, &node),
         equal_to_etcd_seconds: node
             .is_in_trial()
