@@ -81,7 +81,7 @@ fn ask_release(config: &Config, etcd: &EtcdDir, survey: &Survey) -> Option<EtcdR
     ring::choose(config.ring);
     executor::build().ok()?.run(async {
         let tls = TlsContext::open(&settings, Vec::new(), TlsPurpose::Members, Rc::default()).ok()?;
-        releases::ask(&tls, etcd.identity.cluster, survey).await.running
+        releases::ask(&tls.connecting_from(config.local_peer_address), etcd.identity.cluster, survey).await.running
     })
 }
 
