@@ -114,6 +114,7 @@ pub mod replace {
     mod protection;
     mod random_logs;
     mod recovery;
+    mod releases;
     mod single;
     mod status;
     mod takeover;

@@ -28,17 +28,18 @@ pub async fn ask(tls: &TlsContext, cluster: ClusterId, survey: &Survey) -> Relea
     let (mut running, mut remembered) = (Vec::new(), Vec::new());
     let others = survey.logged.members.iter().filter(|member| member.id != survey.own);
     for url in others.filter_map(|member| Url::parse(member.peer_urls.first()?).ok()) {
-        let get =
-            async |path| transfer::limited(ASK_LIMIT, http_client::request(tls, &url, "GET", path, cluster, &[])).await;
+        let ask = async |method, path| {
+            transfer::limited(ASK_LIMIT, http_client::request(tls, &url, method, path, cluster, &[])).await
+        };
         let answer: Option<Value> =
-            get("/version").await.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
+            ask("GET", "/version").await.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
         let release = |field| EtcdRelease::parse(answer.as_ref()?[field].as_str()?);
 
-        // ringd also reports a version of etcd, but has no page for hashes. etcd refuses the request because it has no body.
+        // ringd also reports a version of etcd, but has no page for hashes. etcd refuses the method without logging that.
         if let Some(known) = release(KNOWN_RELEASE) {
             remembered.push(known);
         } else if let Some(found) = release("etcdserver")
-            && get("/members/hashkv").await.is_ok_and(|answer| answer.head.status == 400)
+            && ask("POST", "/members/hashkv").await.is_ok_and(|answer| answer.head.status == 405)
         {
             running.push(found);
         }
