@@ -11,6 +11,7 @@ use super::fan_out::FanOut;
 use super::service::etcd::leases::LeaderConnections;
 use super::service::v2::large::LargeSlots;
 use super::service::v3::kv::KEYS_AT_ONCE;
+use super::version;
 use crate::api::v3::rpc::Method;
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
@@ -182,16 +183,10 @@ impl Frontend {
         self.member.disk.mirror.is_active()
     }
 
-    /// The version of etcd that this member reports. In a trial it is the lowest one of the etcd members, so that clients use no
-    /// feature that these lack.
+    /// The version of etcd that this member reports to clients.
     pub fn reported_version(&self) -> String {
-        let node = self.member.node.borrow();
-        let Some((level, _)) = node.cluster_version().rsplit_once('.').filter(|_| node.is_in_trial()) else {
-            return self.etcd_version.clone();
-        };
-
-        let release = self.member.peers.lowest_release().or(node.etcd_release());
-        release.map_or_else(|| format!("{level}.0"), |release| release.to_string())
+        version::in_trial(&self.member, &self.etcd_version)
+            .map_or_else(|| self.etcd_version.clone(), |release| release.to_string())
     }
 
     /// Starts to serve clients.

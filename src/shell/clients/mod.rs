@@ -19,6 +19,7 @@ pub mod open_api;
 
 mod service;
 pub(crate) mod transport;
+mod version;
 
 /// Identifies a request of a connection. For HTTP/2, it is the number of the stream.
 type CallId = crate::wire::http2::frame::StreamId;

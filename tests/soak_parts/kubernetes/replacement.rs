@@ -38,7 +38,7 @@ impl ApiServer {
         let groups = groups.map(|group| format!("{group}.k8s.io/v1=true")).join(",");
         command.arg(format!("--runtime-config=api/all=false,api/v1=true,{groups}"));
         command.arg("--enable-priority-and-fairness=false");
-        command.args(["--admission-control=AlwaysAdmit", "--feature-gates=APIServerIdentity=false"]);
+        command.args(["--admission-control=AlwaysAdmit", "--feature-gates=APIServerIdentity=false,WatchList=true"]);
         command.arg("--token-auth-file").arg(tokens);
         for (flag, file) in [
             ("--etcd-cafile", "ca.crt"),
@@ -121,4 +121,28 @@ fn a_kube_apiserver_does_not_list_again() {
 
     let lists_after = api.lists();
     assert!(lists.iter().all(|line| lists_after.contains(line)), "before: {lists:#?}, after: {lists_after:#?}");
+}
+
+#[test]
+fn a_kube_apiserver_lists_from_its_cache_in_the_trial_of_a_single_member() {
+    let mut cluster = Replacement::new(1, &[]);
+    cluster.is_manual = true;
+    cluster.start_etcd();
+    cluster.replace(0, Ringd);
+    let api = ApiServer::start(&ringd_testkit::installed_path("kubernetes/bin/kube-apiserver"), &cluster);
+    api.create("listed");
+
+    // The cache learns the revision of a foreign key only from a progress notification.
+    cluster.put(0, "foreign", "1");
+    assert!(api.get(CONFIG_MAPS).contains(r#""name":"listed""#));
+    let parts =
+        ["apiserver_watch_cache_consistent_read_total", "configmaps", r#"fallback="false""#, r#"success="true""#];
+    let is_from_cache = api.get("/metrics").lines().any(|line| parts.iter().all(|part| line.contains(part)));
+    assert!(is_from_cache, "the list was read from the store");
+
+    cluster.put(0, "foreign", "2");
+    let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    let events = api.get(&format!("{CONFIG_MAPS}?{query}&timeoutSeconds=10"));
+    assert!(events.contains(r#""name":"listed""#) && events.contains("k8s.io/initial-events-end"), "{events}");
+    assert_eq!(cluster.stage(0), Some(Stage::Trial));
 }
