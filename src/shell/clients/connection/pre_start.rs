@@ -195,6 +195,8 @@ impl PreStart {
             }
             (Route::Readyz(_), _) => probe(Err(self.current_step())),
             (Route::Health, _) => (503, health::health(Some("RAFT NO LEADER")).into_bytes()),
+            // The version of a trial is in etcd's files. Clients wait for it, because they may ask only once.
+            (Route::Version, _) if audience == Audience::Clients && self.replaces_etcd.get() => return None,
             (Route::Version, _) if audience != Audience::Monitors => {
                 let is_withheld = audience == Audience::Members && self.replaces_etcd.get();
                 let version = if is_withheld { admin::NOT_DECIDED } else { &self.etcd_version };
@@ -265,6 +267,7 @@ mod tests {
         assert_eq!(over_http2(b"POST"), None);
         pre_start.replaces_etcd.set(true);
         assert!(ask("/version", Audience::Members).is_some_and(|response| !response.contains("3.7.1")));
+        assert_eq!(ask("/version", Audience::Clients), None);
         pre_start.set_progress((300 << 20, 1200 << 20));
         for path in ["/livez?verbose", "/readyz"] {
             let response = ask(path, Audience::Monitors).expect("an answer");
