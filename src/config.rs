@@ -3,7 +3,7 @@
 //! The environment and the text of files are passed in, so that equal input gives equal results. For etcd's settings, the rules
 //! and error messages are those of etcd 3.4.23, with `ringd` in place of `etcd`, and values that later versions accept are accepted. It is an error to give a setting both as a
 //! flag and as a variable. A configuration file replaces all flags and variables, except for `--check-config` and the variables
-//! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning.
+//! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning, except for those of `takeover.rs`.
 
 pub mod access;
 mod advertised;
@@ -23,6 +23,7 @@ mod page;
 pub(crate) mod server;
 mod settings;
 mod summary;
+mod takeover;
 #[cfg(test)]
 mod tests;
 pub mod tls;

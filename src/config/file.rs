@@ -13,7 +13,7 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::error::StartupNotice;
 use super::flags::{self, Flag, FlagGroup, FlagKind, FlagStatus, Setting, SettingSource};
-use super::go_flags;
+use super::{go_flags, takeover};
 
 /// The maximum size of a file. etcd's sample file has 4 KiB, including its comments.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -74,6 +74,12 @@ pub fn read(text: &str, path: &str) -> Result<FileSettings, String> {
                 "{path}{line}: is not proper YAML: {why}; write one \"key: value\" per line{}",
                 hint(text)
             ));
+        }
+
+        let lines_read = error.location().map_or(usize::MAX, |at| at.line().saturating_sub(1) as usize);
+        let mut ignored = text.lines().skip(lines_read).filter_map(|line| line.split('#').next()?.split_once(':'));
+        if let Some((key, _)) = ignored.find(|(key, value)| takeover::is_meant(key, value)) {
+            return Err(format!("{path}: {key:?}: {}", takeover::IGNORED_IN_FILE));
         }
         file.notices.push(StartupNotice::Warn(format!("{path}{line}: everything after the first document is ignored")));
     }
@@ -140,6 +146,9 @@ fn read_section(
                 None if let Some(flaw) = ringd_input::flaw(&key) => {
                     return Err(format!("{place}: the key {flaw}"));
                 }
+                None if is_about_takeover(&key, &value) => {
+                    return Err(format!("{place}: {}", takeover::IGNORED_IN_FILE));
+                }
                 None => {
                     let text = format!(
                         "{place}: unknown key is ignored; \"ringd --help\" lists the flags, which are the keys"
@@ -162,6 +171,17 @@ fn read_section(
         }
     }
     Ok(())
+}
+
+/// Whether an unknown key, or anything below it, is meant to set `--ringd-takeover`.
+fn is_about_takeover(key: &str, value: &YamlValue) -> bool {
+    takeover::is_meant(key, "")
+        || match value {
+            YamlValue::Text(text) => takeover::is_meant(key, text) || text.contains(takeover::VARIABLE),
+            YamlValue::List(items) => items.iter().any(|item| is_about_takeover(key, item)),
+            YamlValue::Section(section) => section.0.iter().any(|(key, inner)| is_about_takeover(key, &inner.value)),
+            YamlValue::Null | YamlValue::Bool(_) | YamlValue::Number(_) => false,
+        }
 }
 
 /// Adds a setting. ringd reads some keys that etcd ignores, so a file for etcd can set a flag twice. A key with `_` then

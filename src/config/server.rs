@@ -210,7 +210,7 @@ impl Config {
             let path = Path::new(&path);
             let text = read(path).map_err(|error| invalid(&error))?;
             // etcd reads the same file on the way back.
-            let takeover = variables.remove_entry("RINGD_TAKEOVER");
+            let takeover = variables.remove_entry(super::takeover::VARIABLE);
             values.replace_by_file(path, &text, &variables)?;
             values.add_variables(takeover.into_iter().collect())?;
         }

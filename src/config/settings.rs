@@ -9,9 +9,9 @@ use ringd_input::{bare, flaw, has_placeholder, may_be_secret, visible};
 
 use super::error::{ConfigError, StartupNotice, invalid};
 use super::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED, Setting, SettingSource};
-use super::name::{Choice, FlagName, flag};
+use super::name::{Choice, FlagName, choice, flag};
 use super::url::Url;
-use super::{file, go_flags};
+use super::{file, go_flags, takeover};
 
 /// The settings by flag name. Every value has the syntax of its flag.
 pub(super) struct SettingValues {
@@ -177,8 +177,14 @@ impl SettingValues {
         self.set.retain(|name, _| is_kept(name));
         let file = file::read(text, &shown).map_err(|error| invalid(&error))?;
         self.notices.extend(file.notices);
+
+        let manual = choice!("ringd-takeover", "manual");
+        let was_manual = self.has(manual);
         for setting in file.settings {
             self.set.insert(setting.name, setting);
+        }
+        if was_manual && !self.has(manual) {
+            return Err(invalid(&format!("{shown} contradicts --ringd-takeover=manual: remove the key or the flag")));
         }
         Ok(())
     }
@@ -286,6 +292,8 @@ pub(super) fn own_variables(
     let mut own = BTreeMap::new();
     for (name, value) in variables {
         let name = name.to_string_lossy().into_owned();
+        takeover::check_variable(&name, &value.to_string_lossy())?;
+
         let trimmed = bare(&name);
         if !trimmed.starts_with("ETCD_") && !trimmed.starts_with("RINGD_") && !others.contains(&name.as_str()) {
             continue;

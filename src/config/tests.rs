@@ -935,6 +935,50 @@ fn the_variable_for_the_takeover_applies_beside_a_configuration_file() {
 }
 
 #[test]
+fn a_wrong_variable_for_the_takeover_is_an_error() {
+    for variable in [
+        ("ETCD_RINGD_TAKEOVER", "manual"),
+        ("ETCD_TAKEOVER", "manual"),
+        ("RINGD_NO_TAKEOVER", "1"),
+        ("RINGD_TAKE_OVER", "manual"),
+        ("RINGD_TAKOVER", "manual"),
+        ("ringd_takeover", "manual"),
+        ("\u{feff}RINGD_TAKEOVER", "manual"),
+        ("TAKEOVER", "manual"),
+    ] {
+        for args in [&[][..], &["--config-file=f.yml"]] {
+            assert!(invalid_with(args, &[variable]).1.contains("by RINGD_TAKEOVER=manual"), "{variable:?}");
+        }
+    }
+
+    let harmless = [
+        ("ETCD_TAKEOVER", ""),
+        ("ETCD_NAME", "manual"),
+        ("IP_TAKEOVER", "1"),
+        ("ETCD_TAKEOVER_SERVICE_HOST", "192.0.2.1"),
+        ("ETCD_TAKEOVER_PORT_2379_TCP_PROTO", "tcp"),
+    ];
+    parse(&[], &harmless).unwrap();
+}
+
+#[test]
+fn a_file_that_would_lose_the_manual_takeover_is_an_error() {
+    for text in [
+        "takeover: manual",
+        "ringd:\n  takeover: manual",
+        "env: [RINGD_TAKEOVER=manual]",
+        "peer-transport-security:\n  ringd-takeover: manual",
+        "name: a\n---\nringd-takeover: manual",
+        "ringd-takeover: all",
+    ] {
+        let args = ["--config-file=f.yml", "--ringd-takeover=manual"].map(OsString::from);
+        let error = Config::parse(args, [], |_| Ok(text.to_owned())).expect_err(text).to_string();
+        assert!(error.contains("remove") && error.contains("manual"), "{error}");
+    }
+    assert!(from_file("ringd-takeover: manual\n---\nname: a\n# takeover: manual").is_takeover_manual);
+}
+
+#[test]
 fn all_sizes_can_have_units() {
     let has_bytes = |flag: &&flags::Flag| flag.name.ends_with("-bytes") || flag.name.starts_with("ringd-request-");
     for flag in FLAGS.iter().filter(has_bytes).chain(flags::find("ringd-memory")) {
