@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::builder::{Arg, ArgAction, Command};
 
 use super::flags::{FLAGS, Flag, FlagKind, FlagStatus, IGNORED, find};
+use super::name::flag;
 use super::url::Url;
 
 /// The flags of a command line.
@@ -145,9 +146,28 @@ fn normalize(args: Vec<String>) -> Result<Normalized, ArgsError> {
             None if flag.kind == FlagKind::Bool => "true".to_owned(),
             None => args.next().ok_or_else(|| ArgsError::Flag(format!("flag needs an argument: -{name}")))?,
         };
+        if name == flag!("check-process").as_str() {
+            check_one_process(trim(flag.kind, &value), args.as_slice()).map_err(ArgsError::Flag)?;
+        }
         line.words.push(format!("--{name}={}", trim(flag.kind, &value)));
     }
     Ok(line)
+}
+
+/// `$(pidof etcd)` can yield any number of IDs. Without quotes, the further ones are in `rest`.
+fn check_one_process(value: &str, rest: &[String]) -> Result<(), String> {
+    let further = rest.iter().map(String::as_str).take_while(|word| parse_uint(word).is_ok());
+    let ids: Vec<&str> = value.split([' ', '\n', ',']).filter(|id| !id.is_empty()).chain(further).collect();
+    match ids[..] {
+        [id] if parse_uint(id).is_ok() => Ok(()),
+        [] | [_] => Err(format!(
+            "--check-process needs a process ID, not {value:?}: start etcd, and give the output of `pidof etcd`"
+        )),
+        _ => Err(format!(
+            "--check-process takes one process ID, but got {}: run it once for each process",
+            ids.join(", ")
+        )),
+    }
 }
 
 /// Removes white space and quotes that an editor, a shell or a container tool has added around a value. [`FlagKind::Exact`]

@@ -979,6 +979,14 @@ fn a_file_that_would_lose_the_manual_takeover_is_an_error() {
 }
 
 #[test]
+fn a_check_of_several_processes_or_none_names_the_remedy() {
+    for ids in [&["12 34"][..], &["12\n34"], &["12", "34", "--name=a"]] {
+        assert!(invalid(&[&["--check-process"], ids].concat()).1.contains("12, 34: run it once for each"), "{ids:?}");
+    }
+    assert!(invalid(&["--check-process", ""]).1.contains("start etcd"));
+}
+
+#[test]
 fn all_sizes_can_have_units() {
     let has_bytes = |flag: &&flags::Flag| flag.name.ends_with("-bytes") || flag.name.starts_with("ringd-request-");
     for flag in FLAGS.iter().filter(has_bytes).chain(flags::find("ringd-memory")) {
