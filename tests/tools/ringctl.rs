@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output, Stdio};
 
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Instance, wait_until};
+use ringd_testkit::{Instance, free_port, wait_until};
 
-use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, read, ringctl, text};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, read, ringctl, ringctl_with, text};
 
 const V3: (&str, &str) = ("ETCDCTL_API", "3");
 const GREEN: &str = "\x1b[32m";
@@ -331,4 +331,24 @@ fn watches_and_snapshots_of_the_v3_api_continue_with_another_member() {
     assert_eq!(text(&output.stdout), format!("Snapshot saved at {}\n", file.display()), "{output:?}");
     // Pages of 4 KiB and a hash.
     assert_eq!(std::fs::metadata(&file).expect("the file").len() % 4096, 32);
+}
+
+#[test]
+fn commands_about_members_print_hexadecimal_ids_in_json() {
+    let test = ToolTest::new();
+    let run = |command: &str| -> serde_json::Value {
+        let output = ringctl_with(&test.instance, "3", &Vec::from_iter(command.split(' ')));
+        serde_json::from_str(&output).expect("JSON")
+    };
+
+    let mut expected = run("member list -w json");
+    for path in ["/header/cluster_id", "/header/member_id", "/members/0/ID"] {
+        let id = expected.pointer_mut(path).expect("an ID");
+        *id = format!("{:x}", id.as_u64().expect("a number")).into();
+    }
+    assert_eq!(run("member list -w json --hex"), expected);
+
+    let added = run(&format!("member add new --learner --peer-urls=http://127.0.0.1:{} -w json --hex", free_port()));
+    assert!(added["member"]["ID"].is_string());
+    assert!(run("get key -w json --hex")["header"]["member_id"].is_u64());
 }

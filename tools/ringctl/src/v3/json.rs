@@ -21,6 +21,19 @@ pub fn beside_head(header: Option<&impl Message>, rest: Value) -> Value {
     Value::Object(all)
 }
 
+/// Replaces the IDs of the cluster and its members by hexadecimal text.
+pub fn with_hex_ids(value: Value) -> Value {
+    let convert = |(name, value): (String, Value)| match (name.as_str(), value.as_u64()) {
+        ("cluster_id" | "member_id" | "ID", Some(id)) => (name, json!(format!("{id:x}"))),
+        _ => (name, with_hex_ids(value)),
+    };
+    match value {
+        Value::Object(fields) => fields.into_iter().map(convert).collect(),
+        Value::Array(items) => items.into_iter().map(with_hex_ids).collect(),
+        other => other,
+    }
+}
+
 fn read(schema: &MessageSchema, mut bytes: &[u8]) -> Option<Map<String, Value>> {
     let mut out = Map::new();
     while !bytes.is_empty() {

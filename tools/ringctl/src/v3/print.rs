@@ -114,6 +114,8 @@ impl ResponseText {
 pub struct ResponsePrinter {
     format: Format,
     is_hex: bool,
+    /// Like in etcdctl, `--hex` changes the JSON of the commands about members only.
+    has_hex_ids: bool,
     value_only: bool,
 }
 
@@ -121,7 +123,9 @@ impl ResponsePrinter {
     /// Fails if `command` doesn't support the format.
     pub fn new(flags: &FlagValues, command: &str) -> Result<ResponsePrinter, V3Error> {
         let format = Format::of(flags.given("write-out").unwrap_or("simple"), command)?;
-        Ok(ResponsePrinter { format, is_hex: flags.is_set("hex"), value_only: flags.is_set("print-value-only") })
+        let is_hex = flags.is_set("hex");
+        let has_hex_ids = is_hex && command.starts_with("member ");
+        Ok(ResponsePrinter { format, is_hex, has_hex_ids, value_only: flags.is_set("print-value-only") })
     }
 
     pub fn is_simple(self) -> bool {
@@ -158,6 +162,7 @@ impl ResponsePrinter {
         let mut out = ResponseText::default();
         match self.format {
             Format::Simple => simple(&mut out),
+            Format::Json if self.has_hex_ids => out.value(go::json(&json::with_hex_ids(json())).as_bytes()),
             Format::Json => out.value(go::json(&json()).as_bytes()),
             Format::Fields => fields(&mut out),
             Format::Protobuf => out.0 = response.encode_to_vec(),

@@ -49,8 +49,12 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
     flag(&["endpoints"], FlagKind::List, "comma-separated gRPC endpoints; if one fails, the next one is used")
         .with_default("127.0.0.1:2379")
         .with_variable("ETCDCTL_ENDPOINTS"),
-    flag(&["hex"], FlagKind::Bool, "print keys and values in hexadecimal, in the output format simple")
-        .with_variable("ETCDCTL_HEX"),
+    flag(
+        &["hex"],
+        FlagKind::Bool,
+        "print keys and values in hexadecimal in the output format simple, and the IDs of `member` in json",
+    )
+    .with_variable("ETCDCTL_HEX"),
     flag(&["insecure-discovery"], FlagKind::Bool, "with --discovery-srv: also use endpoints without TLS")
         .with_default("true")
         .with_variable("ETCDCTL_INSECURE_DISCOVERY"),
