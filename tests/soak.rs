@@ -70,6 +70,7 @@ mod soak_parts {
     }
     mod endurance;
     mod etcd;
+    mod etcd_snapshot;
     mod kubernetes {
         mod archive;
         mod dead_disk;
