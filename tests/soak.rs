@@ -68,9 +68,9 @@ mod soak_parts {
         mod io_errors;
         mod members;
     }
+    mod checkpoints;
     mod endurance;
     mod etcd;
-    mod etcd_snapshot;
     mod kubernetes {
         mod archive;
         mod dead_disk;

@@ -1,4 +1,4 @@
-//! A ringd leader in a trial sends a large snapshot to etcd, which closes connections that are silent for five seconds.
+//! The delays of checkpoints in a trial.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -33,6 +33,7 @@ fn relay(mut caller: TcpStream, port: u16, times: &Sender<[Duration; 2]>) -> io:
     callee.shutdown(Shutdown::Both)
 }
 
+/// etcd closes a connection that is silent for five seconds.
 #[test]
 fn the_connection_is_not_silent_while_the_leader_measures_the_database() {
     let mut cluster = Replacement::new(1, &["--election-timeout=1000", "--max-txn-ops=1000"]);
@@ -64,4 +65,22 @@ fn the_connection_is_not_silent_while_the_leader_measures_the_database() {
     let [silence, transfer] = measured.recv_timeout(PATIENCE).expect("a snapshot");
     assert!(silence < transfer, "{silence:?} before a transfer of {transfer:?}");
     cluster.wait_for_log(0, "the keys equal those of etcd");
+}
+
+#[test]
+fn defrag_does_not_wait_for_the_pause_after_failed_checkpoints() {
+    let mut cluster = Replacement::new(1, &["--election-timeout=1000"]);
+    cluster.is_manual = true;
+    cluster.start_etcd();
+    cluster.replace(0, Ringd);
+
+    // The pause after these attempts is longer than six seconds.
+    let [snap, moved] = ["member/snap", "moved"].map(|name| cluster.nodes[0].data_dir.join(name));
+    std::fs::rename(&snap, &moved).unwrap();
+    assert!(!cluster.ctl(0, &["defrag"]).status.success());
+    std::fs::rename(&moved, &snap).unwrap();
+
+    let begun = Instant::now();
+    cluster.try_method::<()>(0, Method::Defragment, &()).unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
 }
