@@ -127,8 +127,8 @@ pub struct Simulation {
     pub(crate) scans_values: bool,
     /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
     pub(crate) has_diverged: bool,
-    /// Whether a limit for the memory has ended, which hosts that were down have yet to announce.
-    has_enlarged_memory: bool,
+    /// When the limit for the memory of the hosts has ended.
+    pub(crate) memory_enlarged_at: Option<Nanos>,
     /// The hosts on which a scenario delays the reads of values that entries need.
     pub(crate) held_reads: BTreeSet<HostId>,
     /// A disk was full, a snapshot has failed, the history was erased or the state was imported, so some member may keep fewer
@@ -197,7 +197,7 @@ impl Simulation {
             data_loss_host: None,
             scans_values: false,
             has_diverged: false,
-            has_enlarged_memory: false,
+            memory_enlarged_at: None,
             held_reads: BTreeSet::new(),
             recorded_states: None,
             failure: None,
@@ -556,7 +556,7 @@ impl Simulation {
 
     /// Tells each running host the capacities of the others, if their memory is or was limited.
     fn announce_capacities(&mut self) {
-        if self.config.memory == MemoryCapacity::UNLIMITED && !self.has_enlarged_memory {
+        if self.config.memory == MemoryCapacity::UNLIMITED && self.memory_enlarged_at.is_none() {
             return;
         }
         for (from, to) in (0..self.hosts.len()).flat_map(|from| (0..from).flat_map(move |to| [(from, to), (to, from)]))
@@ -575,7 +575,9 @@ impl Simulation {
             host.process.iter_mut().for_each(|process| process.node.set_memory_capacity(MemoryCapacity::UNLIMITED));
         }
         self.announce_capacities();
-        self.has_enlarged_memory |= self.config.memory != MemoryCapacity::UNLIMITED;
+        if self.config.memory != MemoryCapacity::UNLIMITED {
+            self.memory_enlarged_at = Some(self.now);
+        }
         self.config.memory = MemoryCapacity::UNLIMITED;
     }
 

@@ -529,7 +529,8 @@ impl Simulation {
         let (host, state) = (*host, &mut self.hosts[usize::from(*host)]);
         let Some(process) = state.process.as_mut().filter(|_| state.incarnation == token.generation) else { return };
 
-        let may_be_cut = state.config.memory != MemoryCapacity::UNLIMITED && self.now - *begun > URGENT_DELAY_MAX;
+        let was_limited = state.config.memory != MemoryCapacity::UNLIMITED || Some(*begun) < self.memory_enlarged_at;
+        let may_be_cut = was_limited && self.now - *begun > URGENT_DELAY_MAX;
         let keys_max = 1 + client.rng.below(4) as usize;
         let reply = match Reader::slice(read, process.node.mvcc_mut(), range_for(span, *revision), keys_max) {
             Ok(Some(response)) => self.v3_response(host, Ok(response)),
@@ -754,7 +755,9 @@ impl Simulation {
 
     fn continue_v3_watch(&mut self, number: u16, host: HostId, watcher: WatcherId) {
         let is_unlimited = self.hosts[usize::from(host)].config.memory == MemoryCapacity::UNLIMITED;
-        let delay_max = if is_unlimited { WATCH_DELAY_MAX } else { URGENT_DELAY_MAX };
+        let delay_max = |since| {
+            if is_unlimited && Some(since) >= self.memory_enlarged_at { WATCH_DELAY_MAX } else { URGENT_DELAY_MAX }
+        };
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         let client = &mut self.v3_clients[usize::from(number)];
         let (mut events, mut read) = (Vec::new(), WatchRead::MidRevision);
@@ -780,7 +783,7 @@ impl Simulation {
                     let what = format!("a watcher at {next} ended because of a compaction at {revision}");
                     return self.fail(FailureClass::Correctness, what);
                 }
-                if client.current_at.is_some_and(|(since, then)| then == era && self.now - since <= delay_max) {
+                if client.current_at.is_some_and(|(since, then)| then == era && self.now - since <= delay_max(since)) {
                     let what = format!("a compaction at {revision} ended a watcher at {next} that was up to date");
                     return self.fail(FailureClass::Correctness, what);
                 }

@@ -61,6 +61,12 @@ fn etcd_is_replaced_under_faults() {
 }
 
 #[test]
+fn a_slow_watcher_loses_its_events_just_before_the_memory_is_enlarged() {
+    let outcome = run(FIRST_TAKEOVER_SEED + 109_001_705, 0, false);
+    assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
+}
+
+#[test]
 fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
     assert_reached(Mark::OutdatedTransfer, &[1968]);
 }
