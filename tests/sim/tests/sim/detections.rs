@@ -89,8 +89,8 @@ impl Detection {
                 "removed snapshot files",
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 79, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 4, "although etcd answers"),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 19, "etcd can't read"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 3, "although etcd answers"),
         }
     }
 
