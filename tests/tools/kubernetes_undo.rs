@@ -253,26 +253,23 @@ fn a_taken_cluster_ip_or_node_port_is_blocked() {
 }
 
 #[test]
-fn a_rollback_keeps_what_has_happened_since() {
+fn live_objects_are_not_rolled_back() {
     let mut shop = Shop::at("installed");
     let at = shop.now();
     shop.play("changed");
-    let (job, generation) = (shop.get(JOB), shop.field(WEB, "generation").parse::<u64>().expect("a number"));
+    let live = [JOB, SECRET, SETTINGS, WEB];
+    let before = live.map(|key| shop.get(key));
 
     assert_has(&shop.fail(&format!("restore --namespace shop --at {at} --yaml")), "Secrets need --show-secrets");
     assert_has(&shop.run(&format!("restore {SECRET} --at {at} --yaml --show-secrets")), "password: aHVudGVyMg==");
 
-    let preview = shop.run(&format!(
-        "restore --namespace shop --at {at} -p --yes --exclude /registry/secrets/ --exclude /registry/pods/"
-    ));
-    assert_has(&preview, "+  currency: EUR");
-    assert_has(&preview, "Restored 2 keys.");
-    assert_lacks(&preview, "f:");
-    assert_eq!((shop.field(WEB, "image"), shop.get(JOB)), ("shop:1.4".to_owned(), job));
-    assert_eq!(
-        [shop.field(WEB, "observedGeneration"), shop.field(WEB, "generation")],
-        [generation, generation + 1].map(|n| n.to_string())
-    );
+    let output = shop.run(&format!("restore --namespace shop --at {at} -p --yes --exclude /registry/pods/"));
+    assert_has(&output, "Restored 0 keys.");
+    assert_has(&shop.fail(&format!("restore {WEB} --at {at}")), "--yaml");
+    assert_eq!(live.map(|key| shop.get(key)), before);
+
+    shop.run(&format!("restore {WEB} --at {at} --exact --yes"));
+    assert_eq!(shop.field(WEB, "image"), "shop:1.4");
 
     // The Job has finished after the moment.
     shop.play("deleted");

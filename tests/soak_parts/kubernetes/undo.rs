@@ -94,17 +94,13 @@ fn a_deployment_returns_and_is_rolled_back(shop: &Shop, store: &Instance) {
     }
 
     let at = revision(store);
-    for option in ["", " --yaml"] {
-        shop.kubectl("set image --namespace shop deployment/web web=shop:bad");
-        shop.wait_for_rollout("shop");
-        let (has_succeeded, printed, all) = try_run(store, &format!("restore {key} --at rev:{at}{option}"));
-        assert!(has_succeeded, "{all}");
-        if !option.is_empty() {
-            shop.kubernetes.apply(&printed);
-        }
-        wait_until("the earlier image", || objects(shop, "shop") == before);
-        shop.wait_for_rollout("shop");
-    }
+    shop.kubectl("set image --namespace shop deployment/web web=shop:bad");
+    shop.wait_for_rollout("shop");
+    let (has_succeeded, printed, all) = try_run(store, &format!("restore {key} --at rev:{at} --yaml"));
+    assert!(has_succeeded, "{all}");
+    shop.kubernetes.apply(&printed);
+    wait_until("the earlier image", || objects(shop, "shop") == before);
+    shop.wait_for_rollout("shop");
 }
 
 fn a_taken_address_is_replaced(shop: &Shop, store: &Instance) {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Case, DEFINITIONS, NAMESPACES, Rules, VOLUMES, Verdict, uid};
+use super::{Case, DEFINITIONS, NAMESPACES, Rules, Verdict, uid};
 use crate::kubernetes::declared::{BINDING, is_chosen, is_terminating};
 use crate::kubernetes::edit::Stored;
 use crate::kubernetes::keys::ObjectKey;
@@ -12,27 +12,23 @@ const FINALIZERS: [&str; 2] = ["metadata", "finalizers"];
 const OWNERS: [&str; 2] = ["metadata", "ownerReferences"];
 /// The finalizers that a request for a deletion adds.
 const DELETION_FINALIZERS: [&str; 2] = ["foregroundDeletion", "orphan"];
-/// The resources in whose `spec` Kubernetes records facts, or which permit hardly any change.
-const NO_ROLLBACK: [&str; 6] = ["jobs", "minions", "persistentvolumeclaims", "pods", DEFINITIONS, VOLUMES];
 
 impl Rules<'_> {
     pub(super) fn repair(&self, whole_key: &[u8], case: Case<'_>) -> Verdict {
         let Case { key, past: mut object, live } = case;
-        let is_fixed = NO_ROLLBACK.contains(&key.resource);
 
         let mut notes = Vec::new();
         let repaired = match live {
             None => self.revive(whole_key, &key, &mut object, &mut notes),
-            Some(live) if !is_terminating(&live.object) && is_fixed => {
+            Some(live) if !is_terminating(&live.object) => {
                 return Verdict::Skip("it is in use: to change it, use --yaml and kubectl apply".to_owned());
             }
-            Some(live) if !is_terminating(&live.object) => roll_back(&mut object, &live),
             Some(_) if matches!(key.resource, "pods" | DEFINITIONS) => {
                 return Verdict::Block("its deletion can't be stopped. Repeat the restore when it is gone".to_owned());
             }
             Some(live) => {
                 notes.push("its deletion is stopped".to_owned());
-                if is_fixed {
+                if key.resource != NAMESPACES {
                     object = live.clone();
                 }
                 keep_state(&mut object, &live).and_then(|()| stop_deletion(&key, &mut object))
@@ -111,14 +107,6 @@ impl Rules<'_> {
         keys.filter_map(|key| self.current_object(&key))
             .any(|found| uid(&found) == text(&owner["uid"]) && !is_terminating(&found))
     }
-}
-
-/// Gives a live object its earlier settings.
-fn roll_back(object: &mut Stored, live: &Stored) -> Option<()> {
-    object.remove(&["metadata", "deletionTimestamp"])?;
-    object.remove(&["metadata", "deletionGracePeriodSeconds"])?;
-    object.copy(&FINALIZERS, live)?;
-    keep_state(object, live)
 }
 
 /// Takes from the live object what controllers have found out since.
