@@ -70,7 +70,7 @@ fn parse_text<'v>(name: &str, value: &'v [u8]) -> Result<&'v str, String> {
     std::str::from_utf8(value).map_err(|_| format!("{name}: the value is not UTF-8"))
 }
 
-fn parse_flag(name: &str, value: &[u8]) -> Result<bool, String> {
+pub(super) fn parse_flag(name: &str, value: &[u8]) -> Result<bool, String> {
     match parse_text(name, value)? {
         "true" | "1" => Ok(true),
         "false" | "0" | "" => Ok(false),
@@ -78,16 +78,37 @@ fn parse_flag(name: &str, value: &[u8]) -> Result<bool, String> {
     }
 }
 
+pub(super) fn parse_moment(
+    name: &str,
+    value: &[u8],
+    parse: fn(&str, UnixNanos) -> Result<PointInTime, String>,
+    now: UnixNanos,
+) -> Result<PointInTime, String> {
+    let text = parse_text(name, value)?;
+    let wrong = |expected: &str| wrong_value(name, expected, text);
+    parse(text, now).map_err(|why| why.strip_prefix("expected ").map_or(format!("{name}: {why}"), wrong))
+}
+
+/// The names and values of a query, without their escapes.
+pub(super) fn decoded_pairs(query: &[u8]) -> Result<Vec<(String, Vec<u8>)>, String> {
+    let (mut pairs, mut decoded) = (Vec::new(), Vec::new());
+    let walked =
+        walk_pairs(query, &mut decoded, |name, value| pairs.push((String::from_utf8_lossy(name).into_owned(), value)));
+    walked.map_err(|error| String::from_utf8_lossy(&error).into_owned())?;
+    Ok(pairs.into_iter().map(|(name, value)| (name, value.text(&decoded).to_vec())).collect())
+}
+
 /// Returns false if the parameter doesn't belong to the view.
 fn set_in_view(view: &mut HistoryView, name: &str, value: &[u8]) -> Result<bool, String> {
     match name {
         "deleted" => view.only_removals = parse_flag(name, value)?,
         "deletion-starts" => view.only_deletion_starts = parse_flag(name, value)?,
-        "feed" if value == b"all" => (view.has_intents, view.folds) = (true, false),
+        "feed" if value == b"all" => (view.has_intents, view.omits_routine) = (true, false),
         "feed" => {
-            view.folds = parse_flag(name, value)?;
-            view.has_intents = view.folds;
+            view.omits_routine = parse_flag(name, value)?;
+            view.has_intents = view.omits_routine;
         }
+        "suffix" => view.suffix = value.to_vec(),
         "diff" => view.has_diff = parse_flag(name, value)?,
         "secrets" => view.secrets = if parse_flag(name, value)? { Secrets::Shown } else { Secrets::Hidden },
         "exclude" if value.is_empty() => return Err(wrong_value(name, "a prefix such as /registry/leases/", "")),
@@ -117,11 +138,7 @@ impl Parameters {
         let text = parse_text(&name, value)?;
         let wrong = |expected: &str| wrong_value(&name, expected, text);
         let flag = || parse_flag(&name, value);
-        let point = |parse: fn(&str, UnixNanos) -> Result<PointInTime, String>| {
-            parse(text, now)
-                .map(Some)
-                .map_err(|why| why.strip_prefix("expected ").map_or(format!("{name}: {why}"), wrong))
-        };
+        let point = |parse| parse_moment(&name, value, parse, now).map(Some);
 
         match &*name {
             "api" => {
@@ -177,14 +194,15 @@ pub(crate) fn parse_with_view(
     now: UnixNanos,
     mut view: Option<&mut HistoryView>,
 ) -> Result<HistoryRequest, String> {
-    let (mut parameters, mut pairs, mut decoded) = (Parameters::default(), Vec::new(), Vec::new());
-    let walked = walk_pairs(query, &mut decoded, |name, value| pairs.push((name.to_vec(), value)));
-    walked.map_err(|error| String::from_utf8_lossy(&error).into_owned())?;
-    for (name, value) in pairs {
-        let value = value.text(&decoded);
-        if !view.as_mut().map_or(Ok(false), |view| set_in_view(view, &String::from_utf8_lossy(&name), value))? {
-            parameters.set(&name, value, now)?;
+    let mut parameters = Parameters::default();
+    for (name, value) in decoded_pairs(query)? {
+        if !view.as_mut().map_or(Ok(false), |view| set_in_view(view, &name, &value))? {
+            parameters.set(name.as_bytes(), &value, now)?;
         }
+    }
+
+    if let Some(view) = &mut view {
+        view.prefix = parameters.key.clone().unwrap_or_default();
     }
 
     if parameters.key.is_none() && view.is_some_and(|view| view.namespace.is_some()) {

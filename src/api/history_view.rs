@@ -1,9 +1,10 @@
 //! The filters of `/history`, and the fields that describe values: differences, Kubernetes objects and their field managers.
 
-use ringd_values::{Secrets, decode, field_manager, intent, is_in_namespace, is_routine_key, summary};
+use ringd_values::objects::{Object, belongs_to, may_belong_to};
+use ringd_values::{Secrets, decode, field_manager, intent, is_routine_key, summary};
 use serde_json::{Map, Value};
 
-use crate::history::change::LoggedChange;
+use crate::history::change::{ApiVersion, LoggedChange};
 use crate::history::diffs::put_diffs;
 use crate::history::search::ChangeView;
 use crate::history::undo::DeletionStarts;
@@ -11,17 +12,20 @@ use crate::history::undo::DeletionStarts;
 /// The fields with stored bytes of values.
 const VALUE_FIELDS: [&str; 4] = ["value", "valueBase64", "prevValue", "prevValueBase64"];
 
-/// The parameters `deleted`, `deletion-starts`, `exclude`, `namespace`, `feed`, `diff` and `secrets`.
+/// The parameters `deleted`, `deletion-starts`, `exclude`, `suffix`, `namespace`, `feed`, `diff` and `secrets`.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryView {
     pub only_removals: bool,
     pub only_deletion_starts: bool,
     pub excluded: Vec<Vec<u8>>,
+    /// The key of the request, which selects the roots for `namespace`.
+    pub prefix: Vec<u8>,
+    pub suffix: Vec<u8>,
     pub namespace: Option<String>,
     /// Each line says what its change has done.
     pub has_intents: bool,
     /// Routine changes are left out.
-    pub folds: bool,
+    pub omits_routine: bool,
     pub has_diff: bool,
     pub secrets: Secrets,
 }
@@ -33,8 +37,10 @@ impl ChangeView for HistoryView {
 
     fn selects(&self, key: &[u8]) -> bool {
         let is_excluded =
-            self.excluded.iter().any(|prefix| key.starts_with(prefix)) || self.folds && is_routine_key(key);
-        !is_excluded && self.namespace.as_ref().is_none_or(|name| is_in_namespace(key, name))
+            self.excluded.iter().any(|prefix| key.starts_with(prefix)) || self.omits_routine && is_routine_key(key);
+        !is_excluded
+            && key.ends_with(&self.suffix)
+            && self.namespace.as_ref().is_none_or(|name| may_belong_to(key, name))
     }
 
     fn namespace(&self) -> Option<&str> {
@@ -42,13 +48,19 @@ impl ChangeView for HistoryView {
     }
 
     fn keeps(&self, change: &LoggedChange<'_>) -> bool {
+        let last = change.value.or(change.before.as_deref()).unwrap_or_default();
+        if self.namespace.as_ref().is_some_and(|name| !belongs_to(&change.key, last, &self.prefix, name)) {
+            return false;
+        }
+
         let is_routine = || {
             !change.has_damaged_value()
                 && !change.is_dir
                 && intent(&change.key, change.before.as_deref(), change.value).is_routine
         };
         let is_renewal = change.action == "refresh";
-        (!self.only_deletion_starts || DeletionStarts.keeps(change)) && !(self.folds && (is_renewal || is_routine()))
+        (!self.only_deletion_starts || DeletionStarts::default().keeps(change))
+            && !(self.omits_routine && (is_renewal || is_routine()))
     }
 
     fn describe(&self, change: &LoggedChange<'_>, line: &mut Map<String, Value>) {
@@ -63,6 +75,11 @@ impl ChangeView for HistoryView {
         let is_whole = !change.has_damaged_value();
         put("object", summary(last));
         put("manager", after.filter(|_| is_whole).and_then(|after| field_manager(before, after)));
+        if let Some(Object { key, .. }) = Object::read(&change.key, last).filter(|_| change.api == Some(ApiVersion::V3))
+        {
+            put("root", Some(key.root.to_owned()));
+            put("namespace", key.scope().map(str::to_owned));
+        }
         if !self.has_diff {
             return;
         }

@@ -3,8 +3,9 @@
 use ringd_storage::ids::UnixNanos;
 use serde_json::{Map, Value};
 
-use super::history::{self, HistoryRequest};
+use super::history::{self, HistoryRequest, decoded_pairs, parse_flag, parse_moment};
 use super::history_view::HistoryView;
+use crate::history::moment;
 use crate::history::undo::{PlanOptions, PlanView};
 
 /// The selection that contains all Kubernetes objects.
@@ -13,6 +14,13 @@ const ALL_OBJECTS: [&[u8]; 3] = [b"key=/registry/", b"prefix=true", b"api=3"];
 /// What a plan contains, in addition to the selection of its request.
 #[derive(Clone, Debug, Default)]
 pub struct UndoOptions(PlanOptions);
+
+impl UndoOptions {
+    /// If the plan can have keys outside of its request: the prefix that limits them, which is empty at first.
+    pub(crate) const fn dependents_within(&mut self) -> &mut Option<Vec<u8>> {
+        &mut self.0.dependents_within
+    }
+}
 
 impl PlanView for UndoOptions {
     fn selects(&self, key: &[u8]) -> bool {
@@ -48,21 +56,35 @@ pub fn is_requested(query: &[u8]) -> bool {
 /// A message that names the parameter.
 pub fn parse(query: &[u8], now: UnixNanos) -> Result<(HistoryRequest, UndoOptions), String> {
     let (mut options, mut others) = (PlanOptions::default(), Vec::new());
+    let (mut since, mut until, mut has_moment) = (None, None, false);
     for pair in pairs(query) {
-        // No valid value of these parameters needs an escape.
-        let text = String::from_utf8_lossy(pair);
-        match text.split_once('=') {
-            Some(("undo", _)) => {}
-            Some((name @ "deleted", value)) => options.only_deleted = flag(name, value)?,
-            Some((name @ "deletion", value)) => options.undoes_deletion = flag(name, value)?,
-            Some((name @ "exact", value)) => options.is_exact = flag(name, value)?,
-            Some(("feed" | "secrets" | "deletion-starts", _)) => {
-                return Err(format!("{text} is not a parameter of a plan"));
+        for (name, value) in decoded_pairs(pair)? {
+            has_moment |= name == "at";
+            match &*name {
+                "undo" => {}
+                "deleted" => options.only_deleted = parse_flag(&name, &value)?,
+                "deletion" => options.undoes_deletion = parse_flag(&name, &value)?,
+                "dependents" => options.dependents_within = parse_flag(&name, &value)?.then(Vec::new),
+                "diff" => options.has_diffs = parse_flag(&name, &value)?,
+                "exact" => options.is_exact = parse_flag(&name, &value)?,
+                "namespace" => options.namespace = Some(namespace(&String::from_utf8_lossy(&value))?),
+                "omit" => _ = options.omitted.insert(value),
+                "since" => since = Some(parse_moment(&name, &value, moment::parse, now)?),
+                "until" => until = Some(parse_moment(&name, &value, moment::parse_end, now)?),
+                "feed" | "fold" | "secrets" | "suffix" | "deletion-starts" => {
+                    return Err(format!("{} is not a parameter of a plan", String::from_utf8_lossy(pair)));
+                }
+                _ => others.push(pair),
             }
-            Some((name @ "diff", value)) => options.has_diffs = flag(name, value)?,
-            Some(("namespace", value)) => options.namespace = Some(namespace(value)?),
-            _ => others.push(pair),
         }
+    }
+
+    match since {
+        Some(_) if has_moment => return Err("at and since exclude each other".to_owned()),
+        // The range replaces this moment.
+        Some(_) => others.push(b"at=now"),
+        None if until.is_some() => return Err("until needs since".to_owned()),
+        None => {}
     }
 
     // Later parameters replace earlier ones.
@@ -75,7 +97,10 @@ pub fn parse(query: &[u8], now: UnixNanos) -> Result<(HistoryRequest, UndoOption
     }
 
     if let HistoryRequest::PastKeys(query) = &mut request {
-        query.check_moment()?;
+        match since {
+            Some(since) => options.select_range(query, since, until)?,
+            None => query.check_moment()?,
+        }
 
         // Each page loads two states, so by default only its size limits it.
         let has_limit = others.iter().any(|pair| pair.starts_with(b"limit="));
@@ -84,14 +109,6 @@ pub fn parse(query: &[u8], now: UnixNanos) -> Result<(HistoryRequest, UndoOption
         }
     }
     Ok((request, UndoOptions(options)))
-}
-
-fn flag(name: &str, text: &str) -> Result<bool, String> {
-    match text {
-        "true" | "1" => Ok(true),
-        "false" | "0" | "" => Ok(false),
-        _ => Err(format!("{name}: expected true or false, but got {text:?}")),
-    }
 }
 
 fn namespace(text: &str) -> Result<String, String> {

@@ -27,7 +27,7 @@ pub struct KeySelection {
     api: Option<ApiVersion>,
 }
 
-fn is_below(key: &[u8], dir: &[u8]) -> bool {
+pub(super) fn is_below(key: &[u8], dir: &[u8]) -> bool {
     key.strip_prefix(dir).is_some_and(|rest| rest.starts_with(b"/"))
 }
 

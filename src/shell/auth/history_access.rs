@@ -26,6 +26,8 @@ const ONLY_ROOT: &str = "only root may read the history of keys (--ringd-key-his
 const TURNED_OFF: &str = "the history of keys is turned off (--ringd-key-history=off)";
 const NO_V2: &str = "the v2 API is turned off (--enable-v2=false)";
 const NOT_ROOT: &str = "user: only root may search for the changes of a user";
+/// The directories that [`HistoryReader::widen`] tries. A key can have any number of them.
+const WIDENED_DEPTH_MAX: usize = 8;
 
 /// The result of [`versions`].
 pub type Versions = [(u64, bool); 2];
@@ -37,6 +39,8 @@ pub struct HistoryReader {
     v2: Sender,
     v3: Sender,
     granted: Granted,
+    /// See [`HistoryReader::widen`].
+    widened: Option<(Vec<u8>, Granted)>,
     /// The users and roles with which the permissions were checked.
     checked_in: Versions,
 }
@@ -111,7 +115,7 @@ impl HistoryReader {
         let (v2, v3) = (sender(Api::V2)?, sender(Api::V3)?);
         let (key, is_prefix) = request.keys();
         let granted = grant(access, node, &v2, &v3, key, is_prefix);
-        let reader = Self { key: key.into(), is_prefix, v2, v3, granted, checked_in: versions(node) };
+        let reader = Self { key: key.into(), is_prefix, v2, v3, granted, widened: None, checked_in: versions(node) };
 
         let apis = request.apis();
         *apis = ApiSet { v2: apis.v2 && granted.keys.v2, v3: apis.v3 && granted.keys.v3 };
@@ -126,6 +130,19 @@ impl HistoryReader {
             }
         }
         Ok(reader)
+    }
+
+    /// Extends the search to the highest directory above its key whose v3 keys the client may read, and returns that directory.
+    pub fn widen(&mut self, access: &AccessControl, node: &Node) -> Option<Vec<u8>> {
+        let directories = memchr::memchr_iter(b'/', &self.key).take(WIDENED_DEPTH_MAX).map(|slash| &self.key[..=slash]);
+        let mut wider = directories.chain(self.is_prefix.then_some(&*self.key));
+        let (directory, granted) = wider.find_map(|directory| {
+            let granted = grant(access, node, &self.v2, &self.v3, directory, true);
+            granted.keys.v3.then(|| (directory.to_vec(), granted))
+        })?;
+
+        self.widened = Some((directory.clone(), granted));
+        Some(directory)
     }
 
     /// Why the client may read none of the keys.
@@ -167,6 +184,10 @@ impl HistoryReader {
         self.checked_in = versions(node);
         let (v2, v3) = (self.v2.again(Api::V2, node), self.v3.again(Api::V3, node));
         grant(access, node, &v2, &v3, &self.key, self.is_prefix) == self.granted
+            && self
+                .widened
+                .as_ref()
+                .is_none_or(|(directory, granted)| grant(access, node, &v2, &v3, directory, true) == *granted)
     }
 }
 

@@ -80,11 +80,15 @@ pub struct LogArgs {
 impl LogArgs {
     /// Whether a change of a selected key passes the filters.
     fn shows(&self, change: &LoggedChange<'_>) -> bool {
+        let value = change.value.or(change.before.as_deref()).unwrap_or_default();
         (self.action.is_empty() || self.action.iter().any(|action| *action == change.action))
             && (self.refused || change.refused.is_none())
             && (!self.deleted || change.removes)
             && !self.exclude.iter().any(|prefix| change.key.starts_with(prefix.as_bytes()))
-            && self.namespace.as_ref().is_none_or(|name| ringd_values::is_in_namespace(&change.key, name))
+            && self
+                .namespace
+                .as_ref()
+                .is_none_or(|name| ringd_values::objects::belongs_to(&change.key, value, b"", name))
     }
 }
 

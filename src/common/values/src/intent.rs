@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::kubernetes::declared::{controller, declared, is_component, is_terminating};
+use crate::kubernetes::declared::{declared, is_component, is_terminating};
 use crate::kubernetes::keys::{ObjectKey, ROOT};
+use crate::kubernetes::object::{Object, TRANSIENT};
 use crate::kubernetes::{self, Part, secret};
 use crate::{field_manager, plain};
 
@@ -13,8 +14,6 @@ use crate::{field_manager, plain};
 const FIELDS_MAX: usize = 3;
 /// Longer values don't appear in a line.
 const VALUE_CHARS_MAX: usize = 60;
-/// The resources that Kubernetes writes only for itself.
-const ROUTINE_RESOURCES: [&str; 6] = ["events", "leases", "masterleases", "ipaddresses", "ranges", "endpointslices"];
 
 /// What a change has done.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,11 +24,17 @@ pub struct Intent {
     pub is_routine: bool,
 }
 
-/// Whether all changes of a key are routine.
+/// Whether all changes of a key are routine, whatever its values are.
 #[must_use]
 pub fn is_routine_key(key: &[u8]) -> bool {
-    key == b"compact_rev_key"
-        || ObjectKey::parse(key).is_some_and(|key| key.root == ROOT && ROUTINE_RESOURCES.contains(&key.resource))
+    // Other programs also have directories such as `events`.
+    let is_of_kubernetes =
+        |key: &ObjectKey<'_>| key.root == ROOT || key.namespace.is_some_and(|name| name.starts_with("kube-"));
+    key == b"compact_rev_key" || ObjectKey::guess(key).is_some_and(|key| is_of_kubernetes(&key) && is_routine(&key))
+}
+
+fn is_routine(key: &ObjectKey<'_>) -> bool {
+    key.resource == "endpointslices" || TRANSIENT.contains(&key.resource)
 }
 
 /// `None` means that the key doesn't exist.
@@ -40,30 +45,30 @@ pub fn intent(key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> Intent
         .iter()
         .any(|(value, object)| value.is_some_and(|value| secret::is_secret(key, value, object.as_ref())));
 
+    let object = after.or(before).and_then(|value| Object::read(key, value));
+    let is_generated = object.as_ref().is_some_and(Object::is_generated);
+    let has_routine_key = is_routine_key(key) || object.is_some_and(|object| is_routine(&object.key));
+
     let (text, is_routine) = match (before, after, &old, &new) {
         (Some(_), None, Some(old), _) if is_terminating(old) => ("removed".to_owned(), true),
-        (Some(_), None, Some(old), _) => ("deleted".to_owned(), is_generated(key, old)),
-        (None, Some(after), _, Some(new)) => {
+        (Some(_), None, Some(_), _) => ("deleted".to_owned(), is_generated),
+        (None, Some(after), _, Some(_)) => {
             let is_built_in = || field_manager(None, after).is_some_and(|manager| manager == "kube-apiserver");
-            ("created".to_owned(), is_generated(key, new) || is_built_in())
+            ("created".to_owned(), is_generated || is_built_in())
         }
         (Some(before), Some(after), Some(old), Some(new)) => {
-            of_update(key, [old, new], field_manager(Some(before), after).as_deref(), is_secret)
+            of_update([old, new], field_manager(Some(before), after).as_deref(), is_generated, is_secret)
         }
         (_, None, ..) => ("deleted".to_owned(), false),
         _ if before == after => ("unchanged".to_owned(), true),
         (_, Some(after), ..) => (of_value(before, after, is_secret), false),
     };
-    Intent { text, is_routine: is_routine || is_routine_key(key) }
+    Intent { text, is_routine: is_routine || has_routine_key }
 }
 
-fn is_generated(key: &[u8], object: &Value) -> bool {
-    ObjectKey::parse(key).is_some_and(|key| kubernetes::undo::is_generated(&key, object))
-}
-
-fn of_update(key: &[u8], [old, new]: [&Value; 2], manager: Option<&str>, is_secret: bool) -> (String, bool) {
+fn of_update([old, new]: [&Value; 2], manager: Option<&str>, is_generated: bool, is_secret: bool) -> (String, bool) {
     match (is_terminating(old), is_terminating(new)) {
-        (false, true) => return ("deleted".to_owned(), is_generated(key, new)),
+        (false, true) => return ("deleted".to_owned(), is_generated),
         (true, false) => return ("deletion stopped".to_owned(), false),
         _ => {}
     }
@@ -77,7 +82,7 @@ fn of_update(key: &[u8], [old, new]: [&Value; 2], manager: Option<&str>, is_secr
     // An autoscaler decides in the place of a person.
     let is_follow_up = match manager {
         Some(manager) if manager.starts_with("kubectl") => false,
-        _ if controller(new).is_some() || is_generated(key, new) => true,
+        _ if is_generated => true,
         Some(manager) => is_component(manager) && !fields.iter().any(|field| field.name == "replicas"),
         None => false,
     };

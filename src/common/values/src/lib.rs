@@ -18,6 +18,16 @@ pub use kubernetes::metadata::{field_manager, summary};
 #[doc(hidden)]
 pub use kubernetes::undo;
 
+/// The Kubernetes objects among the keys, in any root.
+#[doc(hidden)]
+pub mod objects {
+    pub use crate::kubernetes::keys::{ObjectKey, may_belong_to};
+    pub use crate::kubernetes::manifest::Manifest;
+    pub use crate::kubernetes::object::{
+        Object, begins_deletion, belongs_to, has_deletion_begun, is_unfinished_job, needed_key,
+    };
+}
+
 /// Indentation can multiply the size of a value. If YAML or JSON would be longer, the value is shown as it is stored.
 const INDENTED_BYTES_MAX: usize = 8 << 20;
 

@@ -2,6 +2,8 @@
 
 use ringd_storage::change_index::{FilterItem, NoteKind};
 
+use crate::history::select::is_below;
+
 /// The changes that a search wants. Keys are selected as by [`crate::history::select::KeySelection::one`].
 #[derive(Clone, Copy, Debug)]
 pub struct KeyFilter<'k> {
@@ -14,10 +16,6 @@ pub struct KeyFilter<'k> {
 
 /// The directories above a deeper path aren't looked up in filters, because that takes quadratic time.
 const DEPTH_MAX: usize = 32;
-
-fn is_below(path: &[u8], directory: &[u8]) -> bool {
-    path.strip_prefix(directory).is_some_and(|rest| rest.starts_with(b"/"))
-}
 
 impl<'k> KeyFilter<'k> {
     /// The selected path of the v2 API.
@@ -68,14 +66,9 @@ pub(super) struct BlockTest {
 }
 
 impl BlockTest {
-    /// Objects have their namespace as one of their directories, and the Namespace itself has it as its name.
+    /// Objects have their namespace as one of their directories, and the Namespace itself is in the directory `namespaces`.
     pub(super) fn within(self, namespace: Option<&str>) -> Self {
-        let items = |name: &str| {
-            [
-                FilterItem::directory_name(name.as_bytes()),
-                FilterItem::key(format!("/registry/namespaces/{name}").as_bytes()),
-            ]
-        };
+        let items = |name: &str| [name, "namespaces"].map(|name| FilterItem::directory_name(name.as_bytes()));
         Self { namespace: namespace.map(items), ..self }
     }
 

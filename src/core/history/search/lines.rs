@@ -7,7 +7,10 @@ use serde_json::{Map, Value};
 use super::{ChangeCursor, ChangeQuery, IndexStop, is_itself, new_object, put_beginning, to_line};
 use crate::cluster::membership::Membership;
 use crate::history::change::{ApiVersion, EntryContext, LoggedChange, entry_context};
-use crate::history::index::{IndexReader, IndexedChange, KeyFilter, Span};
+use crate::history::index::{IndexReader, IndexedChange, KeyFilter, LoadedChange, Span};
+
+/// Below a deeper root, the filters of blocks lack the names of namespaces.
+const ROOT_SLASHES_MAX: usize = 5;
 
 /// Filters and fields beyond those of a [`ChangeQuery`].
 pub trait ChangeView: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe {
@@ -48,7 +51,8 @@ impl ChangeLines {
         let ChangeQuery { key, is_prefix, apis, .. } = &self.query;
         let filter =
             KeyFilter { key, is_prefix: *is_prefix, v2: apis.v2, v3: apis.v3, only_removals: self.only_removals() };
-        reader.span_in(entry, filter, self.view.as_ref().and_then(|view| view.namespace()))
+        let is_shallow = memchr::memchr_iter(b'/', key).count() <= ROOT_SLASHES_MAX;
+        reader.span_in(entry, filter, self.view.as_ref().filter(|_| is_shallow).and_then(|view| view.namespace()))
     }
 
     pub fn selects(&self, api: ApiVersion, key: &[u8], is_dir: bool, removes: bool) -> bool {
@@ -82,10 +86,14 @@ impl ChangeLines {
 
     /// The line for a change, or `None` if the view drops it.
     pub fn load_line(&self, reader: &mut IndexReader, change: &IndexedChange) -> Result<Option<Vec<u8>>, IndexStop> {
-        let loaded = reader.load(change).ok_or(IndexStop::NeedsReplay)?;
-        let change = loaded.change();
+        Ok(self.kept_line(&reader.load(change).ok_or(IndexStop::NeedsReplay)?))
+    }
+
+    /// Like [`ChangeLines::load_line`], for a change with its values.
+    pub fn kept_line(&self, loaded: &LoadedChange) -> Option<Vec<u8>> {
+        let (change, context) = (loaded.change(), loaded.context());
         let is_kept = self.view.as_ref().is_none_or(|view| view.keeps(&change));
-        Ok(is_kept.then(|| self.line(&change, loaded.context(), loaded.members())))
+        is_kept.then(|| self.line(&change, context, loaded.members()))
     }
 
     /// Formats a selected change.

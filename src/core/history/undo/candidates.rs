@@ -3,14 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ringd_storage::ids::{LeaseId, Revision};
-use ringd_storage::payload::v3::KeyRange;
+use ringd_storage::ids::LeaseId;
 
 use super::{PlanOptions, PlanView};
 use crate::history::change::ApiVersion;
 use crate::history::past_keys::{KeyCursor, PastKeysQuery, find_path};
 use crate::history::search::is_itself;
-use crate::history::select::with_prefix_range;
 use crate::state::machine::Machine;
 use crate::v2::NodeRef;
 use crate::v3::KeyValue;
@@ -33,7 +31,7 @@ pub(super) struct Version {
 }
 
 impl Version {
-    fn of_key(kv: &KeyValue) -> Self {
+    pub fn of_key(kv: &KeyValue) -> Self {
         let parts = kv.parts();
         let (created, modified, lease) = (parts.create_revision.get(), parts.mod_revision.get(), parts.lease);
         Self { stored: Some(kv.clone()), created, modified, lease, expires: lease != LeaseId::NONE }
@@ -82,10 +80,10 @@ impl Candidates {
         Self { after, ..Self::default() }
     }
 
-    /// Accepts keys in any order. Returns false if there is no room for this key and all greater ones.
-    fn add(&mut self, at: KeyCursor, version: impl FnOnce() -> Version) -> bool {
-        if self.end.as_ref().is_some_and(|end| at >= *end) {
-            return false;
+    /// Accepts keys in any order. A key keeps the first version that it gets.
+    pub fn add(&mut self, at: KeyCursor, version: impl FnOnce() -> Version) {
+        if self.end.as_ref().is_some_and(|end| at >= *end) || self.keys.contains_key(&at) {
+            return;
         }
         if self.after.as_ref().is_none_or(|after| at > *after) {
             let version = version();
@@ -100,7 +98,6 @@ impl Candidates {
             self.bytes -= version.memory(&last.key);
             self.end = Some(last);
         }
-        true
     }
 
     /// Adds keys and empty directories. Other directories return with their content.
@@ -119,20 +116,6 @@ impl Candidates {
                 self.add(at, || Version { expires, ..Version::of_node(node) });
             }
         }
-    }
-
-    pub fn add_v3(&mut self, machine: &Machine, revision: Revision, query: &PastKeysQuery, view: &dyn PlanView) {
-        let from = self.after.as_ref().map_or(Vec::new(), |after| after.key.clone());
-        let add = |kv: &KeyValue| {
-            !view.selects(kv.key())
-                || self.add(KeyCursor { key: kv.key().to_vec(), api: ApiVersion::V3 }, || Version::of_key(kv))
-        };
-
-        with_prefix_range(&query.key, |all| {
-            let rest = KeyRange { key: all.key.max(&from), end: all.end };
-            let range = if query.page.is_some() { rest } else { KeyRange::one(&query.key) };
-            machine.mvcc.visit_at(&range, revision, add);
-        });
     }
 }
 

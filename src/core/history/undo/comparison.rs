@@ -1,12 +1,13 @@
 //! Compares the candidates of a page with the present, and writes the lines of the plan.
 
 use ringd_storage::ids::LeaseId;
-use ringd_values::summary;
-use ringd_values::undo::{Rules, Scope, Verdict, has_deletion_begun, rank};
+use ringd_values::objects::{Object, has_deletion_begun};
+use ringd_values::undo::{Rules, Scope, Verdict};
 use serde_json::{Map, Value};
 
 use super::candidates::Version;
-use super::{CurrentKey, PastPage, PlanOptions, Present};
+use super::selection::Selection;
+use super::{CurrentKey, PastPage, Present};
 use crate::history::change::{ApiVersion, put_text};
 use crate::history::past_keys::KeyCursor;
 use crate::history::replay::{HistoryError, IsWanted};
@@ -14,6 +15,9 @@ use crate::history::search::{RESPONSE_BYTES_MAX, new_object};
 
 /// Approximate limit for the size of a page. It exceeds that of other responses, because each page loads two states.
 const PAGE_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
+
+const DIFFERS: &str = "it exists, and differs. To roll it back, use --yaml and kubectl apply";
+const OLDER: &str = "without its changes in the range, which may have marked it for deletion";
 
 type Line = Map<String, Value>;
 
@@ -24,103 +28,142 @@ impl PastPage<'_> {
     /// # Errors
     /// [`HistoryError::Unwanted`].
     pub fn compare(&self, now: &dyn Present, is_wanted: &IsWanted) -> Result<(Vec<Line>, Line), HistoryError> {
-        let options = self.view.options();
+        let Selection { query, view, options, candidates, .. } = &self.selection;
         let scope = match options.undoes_deletion {
-            _ if self.view.only_deleted() => Scope::Missing,
+            _ if view.only_deleted() => Scope::Missing,
             true => Scope::Deletion,
             false => Scope::All,
         };
-        let rules = Rules::new(self, now, scope);
-        let comparison = Comparison { past: self, now, rules, options };
+        let comparison = Comparison { past: &self.selection, now, rules: Rules::new(&self.selection, now, scope) };
+        let has_dependents = query.page.is_some() || comparison.brings_dependents(&query.key);
 
-        let (mut lines, mut skipped, mut bytes, mut compared, mut last) = (Vec::new(), Vec::new(), 0, 0, None);
-        for (at, past) in &self.candidates.keys {
+        let (mut lines, mut skipped, mut touched) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut bytes, mut compared, mut last) = (0, 0, None);
+        for (at, past) in &candidates.keys {
             if !is_wanted() {
                 return Err(HistoryError::Unwanted);
             }
-            if self.query.page.as_ref().is_some_and(|page| lines.len() == page.limit || bytes > PAGE_BYTES_MAX) {
+            if query.page.as_ref().is_some_and(|page| lines.len() == page.limit || bytes > PAGE_BYTES_MAX) {
                 break;
             }
 
-            if let Some(line) = comparison.line(at, past) {
+            if (has_dependents || at.key == query.key)
+                && let Some(line) = comparison.line(at, past)
+            {
                 bytes += serde_json::to_vec(&line).map_or(0, |line| line.len());
                 if line.contains_key("reason") { skipped.push(line.into()) } else { lines.push(line) }
+            }
+            if at.api == ApiVersion::V3 && comparison.rules.needs_touch(&at.key) {
+                touched.push(String::from_utf8_lossy(&at.key));
             }
             (compared, last) = (compared + 1, Some(at));
         }
 
         let mut end = self.end.clone();
         end.extend([("compared".to_owned(), compared.into()), ("skipped".to_owned(), Value::Array(skipped))]);
-        let next = last.filter(|_| compared < self.candidates.keys.len() || self.candidates.end.is_some());
+        end.insert("touch".to_owned(), touched.into());
+        let next = last.filter(|_| compared < candidates.keys.len() || candidates.end.is_some());
         end.extend(next.map(|next| ("next".to_owned(), next.to_string().into())));
         Ok((lines, end))
     }
 }
 
 struct Comparison<'a> {
-    past: &'a PastPage<'a>,
+    past: &'a Selection<'a>,
     now: &'a dyn Present,
     rules: Rules<'a>,
-    options: PlanOptions,
 }
 
 impl Comparison<'_> {
+    /// Whether the plan for a single key has further ones: only if a deletion of this key is undone, or was.
+    fn brings_dependents(&self, key: &[u8]) -> bool {
+        match self.rules.judge(key, self.now.get(key).as_deref()) {
+            None | Some(Verdict::Write { .. }) => true,
+            Some(verdict) => verdict == Verdict::Same && self.past.options.undoes_deletion,
+        }
+    }
+
     /// The line for a key, or `None` if the key stays as it is.
     fn line(&self, at: &KeyCursor, past: &Version) -> Option<Line> {
+        let (view, options) = (self.past.view, &self.past.options);
         if self.now.is_unchanged(at.api, &at.key, past.modified) {
             return None;
         }
         let current = self.now.find(at.api, &at.key);
-        if current.as_ref().is_some_and(|current| self.past.view.only_deleted() || current.is_dir && past.is_dir()) {
+        if current.as_ref().is_some_and(|current| current.is_dir && past.is_dir()) {
             return None;
         }
 
         let earlier = past.stored.as_ref().and_then(|kv| self.past.value(kv));
         let current_value = current.as_ref().and_then(|current| current.value.as_deref());
-        if earlier.is_some() && earlier.as_deref() == current_value {
-            return None;
+        let is_equal = earlier.is_some() && earlier.as_deref() == current_value;
+        let is_kept = is_equal || current.is_some() && view.only_deleted();
+
+        let v3_value = earlier.as_deref().filter(|_| at.api == ApiVersion::V3);
+        let object = v3_value.and_then(|value| Object::read(&at.key, value));
+        let verdict = v3_value
+            .and_then(|_| self.rules.judge(&at.key, current.as_ref().map(|_| current_value.unwrap_or_default())));
+
+        // The UID of an encrypted object is unknown, but a key that was never deleted has the same object.
+        let is_opaque = object.as_ref().is_some_and(Object::is_opaque);
+        let current_created = current.as_ref().filter(|_| is_opaque).map(|current| current.created);
+        let is_same_object = current_created == Some(past.created) && !options.undoes_deletion;
+
+        let (mut value, mut notes, mut reason, mut is_risk) = (earlier.clone(), Vec::new(), None, false);
+        let mut obstacle = self.obstacle(at, past, current.as_ref(), earlier.is_some()).map(str::to_owned);
+        match verdict {
+            None if is_kept || current.is_some() && options.undoes_deletion => return None,
+            Some(_) if is_kept && options.is_exact => return None,
+            Some(Verdict::Same) if options.undoes_deletion || !options.is_exact => return None,
+            Some(Verdict::Block(why)) if options.is_exact => {
+                (notes, is_risk) = (vec![format!("a risk: {}", cause(&why))], true)
+            }
+            Some(_) if options.is_exact => {}
+            Some(Verdict::Block(_)) if is_same_object => reason = Some(DIFFERS),
+            Some(Verdict::Differs) => reason = Some(DIFFERS),
+            Some(Verdict::Skip(why)) => reason = Some(why),
+            Some(Verdict::LeaveOut(why)) => (reason, is_risk) = (Some(why), true),
+            Some(Verdict::Block(why)) => obstacle = Some(why),
+            Some(Verdict::Write { value: repaired, note, mut risks }) => {
+                risks.extend(self.past.older.contains(&at.key).then(|| OLDER.to_owned()));
+                (value, is_risk) = (Some(repaired), !risks.is_empty());
+                notes.extend(note.into_iter().chain(risks));
+            }
+            None | Some(Verdict::Same) => {}
         }
 
         let mut line = new_object(at.api);
         put_text(&mut line, "key", &at.key);
-        let judged = current.as_ref().map(|_| current_value.unwrap_or_default());
-        let verdict = earlier
-            .as_deref()
-            .filter(|_| at.api == ApiVersion::V3)
-            .and_then(|value| self.rules.judge(&at.key, value, judged));
-        let is_object = verdict.is_some();
-
-        let (mut value, mut notes) = (earlier.clone(), Vec::new());
-        let mut obstacle = self.obstacle(at, past, current.as_ref(), earlier.is_some()).map(str::to_owned);
-        match verdict {
-            None if current.is_some() && self.options.undoes_deletion => return None,
-            Some(Verdict::Same) if self.options.undoes_deletion || !self.options.is_exact => return None,
-            Some(Verdict::Block(why)) if self.options.is_exact => notes.push(format!("a risk: {}", cause(&why))),
-            Some(_) if self.options.is_exact => {}
-            Some(Verdict::Skip(reason)) => {
-                line.extend(earlier.as_deref().and_then(summary).map(|summary| ("object".to_owned(), summary.into())));
-                line.insert("reason".to_owned(), reason.into());
-                return Some(line);
-            }
-            Some(Verdict::Block(why)) => obstacle = Some(why),
-            Some(Verdict::Write { value: repaired, notes: more }) => (value, notes) = (Some(repaired), more),
-            None | Some(Verdict::Same) => {}
-        }
-
         if let Some(value) = &value {
-            put_text(&mut line, "value", value);
-            self.past.view.describe(&mut line, &at.key, value, current_value);
+            if reason.is_none() {
+                put_text(&mut line, "value", value);
+            }
+            view.describe(&mut line, &at.key, value, current_value);
         }
 
         let flag = |is_set: bool| is_set.then_some(Value::Bool(true));
+        put_fields(
+            &mut line,
+            [("root", object.as_ref().map(|object| object.key.root.into())), ("risk", flag(is_risk))],
+        );
+        if let Some(reason) = reason {
+            put_fields(&mut line, [("reason", Some(reason.into())), ("differs", flag(reason == DIFFERS))]);
+            return Some(line);
+        }
+
         let lease = |lease: LeaseId| (lease != LeaseId::NONE).then(|| format!("{:016x}", lease.get()).into());
+        let (rank, family) = object.as_ref().and_then(|_| self.rules.rank(&at.key)).map(|rank| rank.numbers()).unzip();
         let fields = [
             (
                 "terminating",
                 line.contains_key("object").then(|| earlier.as_deref().is_some_and(has_deletion_begun).into()),
             ),
             ("dir", flag(past.is_dir())),
-            ("rank", is_object.then(|| rank(&at.key).into())),
+            ("rank", rank.map(Value::from)),
+            ("family", family.map(Value::from)),
+            ("stopsDeletion", flag(object.is_some() && current_value.is_some_and(has_deletion_begun))),
+            ("suspect", object.map(|object| object.suspect().into())),
+            ("currentCreated", current_created.map(Value::from)),
             ("created", Some(past.created.into())),
             ("current", Some(current.as_ref().map_or(0, |current| current.modified).into())),
             ("leased", flag(past.expires)),
@@ -129,7 +172,7 @@ impl Comparison<'_> {
             ("notes", (!notes.is_empty()).then(|| notes.into())),
             ("obstacle", obstacle.map(Value::from)),
         ];
-        line.extend(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        put_fields(&mut line, fields);
         Some(line)
     }
 
@@ -155,6 +198,10 @@ impl Comparison<'_> {
             _ => None,
         }
     }
+}
+
+fn put_fields<const N: usize>(line: &mut Line, fields: [(&str, Option<Value>); N]) {
+    line.extend(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
 }
 
 /// The first sentence of an obstacle, without the remedy.

@@ -1,6 +1,6 @@
-//! The *plan* of a restore: the keys whose value at an earlier moment differs from their current one. Clients show it as a
-//! preview, and then write each key on the condition that it is still as the plan has seen it. Kubernetes objects are judged by
-//! the [rules](ringd_values::undo) for them.
+//! The *plan* of a restore: the keys whose value at an earlier moment differs from their current one, or those that were deleted in a
+//! `range` of changes. Clients show it as a preview, and then write each key on the condition that it is still as the plan has seen
+//! it. Kubernetes objects are judged by the [rules](ringd_values::undo) for them.
 //!
 //! A page needs two states, but only one is in memory at a time: `past` keeps what the comparison needs of the earlier one. The
 //! `present` is the newest state of a member, or for a restore from an archive, a cluster that a client asks.
@@ -10,6 +10,8 @@ mod comparison;
 mod options;
 mod past;
 mod present;
+mod range;
+mod selection;
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;

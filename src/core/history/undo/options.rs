@@ -1,12 +1,15 @@
 //! What a client can ask of a restore.
 
-use ringd_values::undo::begins_deletion;
-use ringd_values::{Secrets, is_in_namespace, summary};
+use std::collections::BTreeSet;
+
+use ringd_values::objects::{begins_deletion, may_belong_to};
+use ringd_values::{Secrets, summary};
 use serde_json::{Map, Value};
 
 use super::PlanView;
 use crate::history::change::LoggedChange;
 use crate::history::diffs::put_diffs;
+use crate::history::replay::PointInTime;
 use crate::history::search::ChangeView;
 
 /// What a plan contains, in addition to the selection of its query.
@@ -16,6 +19,12 @@ pub struct PlanOptions {
     pub namespace: Option<String>,
     /// No keys with these prefixes.
     pub excluded: Vec<Vec<u8>>,
+    /// None of these keys.
+    pub omitted: BTreeSet<Vec<u8>>,
+    /// Only the keys that were deleted after the moment of the query, and up to this one.
+    pub until: Option<PointInTime>,
+    /// Also the dependents of the selected objects, and the keys that they need, if these have this prefix.
+    pub dependents_within: Option<Vec<u8>>,
     /// Only keys that don't exist now.
     pub only_deleted: bool,
     /// Only keys that were deleted, and objects that are being deleted or whose name another one has taken.
@@ -26,10 +35,15 @@ pub struct PlanOptions {
     pub has_diffs: bool,
 }
 
+impl PlanOptions {
+    pub(super) fn excludes(&self, key: &[u8]) -> bool {
+        self.excluded.iter().any(|prefix| key.starts_with(prefix)) || self.omitted.contains(key)
+    }
+}
+
 impl PlanView for PlanOptions {
     fn selects(&self, key: &[u8]) -> bool {
-        !self.excluded.iter().any(|prefix| key.starts_with(prefix))
-            && self.namespace.as_ref().is_none_or(|name| is_in_namespace(key, name))
+        !self.excludes(key) && self.namespace.as_ref().is_none_or(|name| may_belong_to(key, name))
     }
 
     fn only_deleted(&self) -> bool {
@@ -49,15 +63,19 @@ impl PlanView for PlanOptions {
 }
 
 /// Selects the changes with which a deletion begins. The state before such a change is the one that an undo restores.
-pub struct DeletionStarts;
+#[derive(Default)]
+pub struct DeletionStarts {
+    /// Only keys that end like this.
+    pub suffix: Vec<u8>,
+}
 
 impl ChangeView for DeletionStarts {
     fn only_removals(&self) -> bool {
         false
     }
 
-    fn selects(&self, _key: &[u8]) -> bool {
-        true
+    fn selects(&self, key: &[u8]) -> bool {
+        key.ends_with(&self.suffix)
     }
 
     fn describe(&self, _change: &LoggedChange<'_>, _line: &mut Map<String, Value>) {}

@@ -1,31 +1,22 @@
-//! What a page of a plan needs of the earlier state.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Reads what a page of a plan needs of the history.
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::io::fs::FsMedium;
-use ringd_values::undo::{PastKeys, is_unfinished_job, may_be_job, related_prefixes};
+use ringd_values::objects::{ObjectKey, has_deletion_begun, is_unfinished_job};
 use serde_json::{Map, Value};
 
 use super::PlanView;
-use super::candidates::Candidates;
+use super::range::{Entries, Removals};
+use super::selection::{Keys, Selection};
 use crate::history::change::ApiVersion;
 use crate::history::past_keys::{PastKeysQuery, PastState};
-use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReadValue};
-use crate::history::select::with_prefix_range;
-use crate::v3::KeyValue;
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime, Replay};
+use crate::history::search::ApiSet;
 
 pub struct PastPage<'a> {
-    pub(super) query: &'a PastKeysQuery,
-    pub(super) view: &'a dyn PlanView,
-    pub(super) candidates: Candidates,
-    /// The fields of the last line that describe the moment.
+    pub(super) selection: Selection<'a>,
+    /// The fields of the last line that describe the moments.
     pub(super) end: Map<String, Value>,
-    /// Other objects on which the candidates depend.
-    related: BTreeMap<Vec<u8>, KeyValue>,
-    finished_jobs: BTreeMap<Vec<u8>, Vec<u8>>,
-    read_value: Option<ReadValue>,
 }
 
 impl<'a> PastPage<'a> {
@@ -40,105 +31,97 @@ impl<'a> PastPage<'a> {
         view: &'a dyn PlanView,
         is_wanted: &IsWanted,
     ) -> Result<Self, HistoryError> {
-        let PastState { mut history, apis, revision, at } = PastState::open(dirs, bounds, query, is_wanted)?;
-        let past = history.replay();
-
-        let mut candidates = Candidates::after(query.page.as_ref().and_then(|page| page.after.clone()));
-        if apis.v2 {
-            candidates.add_v2(&past.machine, query, &view.options());
-        }
-        if apis.v3 {
-            candidates.add_v3(&past.machine, revision, query, view);
-        }
-
-        let v3_keys = candidates.keys.keys().filter(|at| at.api == ApiVersion::V3);
-        let mut related = BTreeMap::new();
-        for prefix in BTreeSet::from_iter(v3_keys.flat_map(|at| related_prefixes(&at.key))) {
-            with_prefix_range(&prefix, |range| {
-                past.machine.mvcc.visit_at(&range, revision, |kv| {
-                    related.insert(kv.key().to_vec(), kv.clone());
-                    true
-                });
-            });
-        }
+        let open = || PastState::open(dirs, bounds, query, is_wanted);
+        let PastState { mut history, apis, mut revision, at } = open()?;
+        let mut selection = Selection::new(query, view, history.replay());
 
         // An age would mean another moment for each page.
         let moment = match query.at {
             PointInTime::Index(index) => index.to_string(),
             PointInTime::Revision(revision) => format!("rev:{revision}"),
-            PointInTime::Raft(_) | PointInTime::Time(_) => format!("raft:{}", past.machine.applied),
+            PointInTime::Raft(_) | PointInTime::Time(_) => format!("raft:{}", history.replay().machine.applied),
         };
-        let fields = [("end", true.into()), ("at", at), ("moment", moment.into()), ("apis", apis.numbers().into())];
-        let end = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut fields =
+            vec![("end", true.into()), ("at", at), ("moment", moment.into()), ("apis", apis.numbers().into())];
 
-        let (finished_jobs, read_value) = (BTreeMap::new(), past.value_reader());
-        let mut page = Self { query, view, candidates, end, related, finished_jobs, read_value };
-        page.follow_jobs(&mut history, bounds.1, is_wanted)?;
-        Ok(page)
-    }
-
-    /// Continues the replay until each Job among the candidates has finished, or was deleted.
-    fn follow_jobs(
-        &mut self,
-        history: &mut LogHistory<FsMedium>,
-        newest: RaftIndex,
-        is_wanted: &IsWanted,
-    ) -> Result<(), HistoryError> {
-        let jobs = self.candidates.keys.iter().filter(|(at, _)| at.api == ApiVersion::V3 && may_be_job(&at.key));
-        let versions = jobs.filter_map(|(_, version)| version.stored.as_ref());
-        let unfinished = versions.filter(|kv| self.value(kv).is_some_and(|value| is_unfinished_job(&value)));
-        let mut running = Vec::from_iter(unfinished.cloned());
-
-        while !running.is_empty() {
-            let replay = history.replay();
-            running.retain_mut(|job| {
-                let latest = replay.machine.mvcc.get(job.key(), replay.machine.mvcc.revision());
-                let Some(latest) = latest.filter(|kv| kv.parts().create_revision == job.parts().create_revision) else {
-                    return false;
-                };
-                if latest.parts().mod_revision == job.parts().mod_revision {
-                    return true;
-                }
-
-                *job = latest.clone();
-                let finished = replay.with_value(latest).ok().filter(|kv| !is_unfinished_job(kv.parts().value));
-                self.finished_jobs.extend(finished.iter().map(|kv| (kv.key().to_vec(), kv.parts().value.to_vec())));
-                finished.is_none()
-            });
-
-            // Only a change of a Job is worth another look.
-            loop {
-                match history.next(Some(PointInTime::Raft(newest))) {
-                    _ if !is_wanted() => return Err(HistoryError::Unwanted),
-                    Ok(Some(step)) if step.done.changes.iter().any(|change| may_be_job(change.kv.key())) => break,
-                    Ok(Some(_)) if !running.is_empty() => {}
-                    Ok(_) | Err(HistoryError::Missed(_)) => return Ok(()),
-                    Err(error) => return Err(error),
-                }
+        let mut entries = Entries { history: &mut history, newest: bounds.1, is_wanted };
+        let mut removals = Removals::new();
+        if let Some(until) = selection.options.until {
+            // A snapshot has earlier revisions, but not the changes between them.
+            if revision != entries.history.replay().machine.mvcc.revision() {
+                return Err(HistoryError::Before(*entries.history.beginnings().last().expect("a history has a start")));
+            }
+            fields.push(("since", change_number(entries.history.replay(), apis, 1)));
+            removals = selection.add_range(&mut entries, until, apis)?;
+            fields.push(("until", change_number(entries.history.replay(), apis, 0)));
+            revision = entries.history.replay().machine.mvcc.revision();
+        } else {
+            let past = entries.history.replay();
+            if apis.v2 {
+                selection.candidates.add_v2(&past.machine, query, &selection.options);
+            }
+            if apis.v3 {
+                selection.add_state(Keys(past, revision));
             }
         }
-        Ok(())
-    }
+        selection.add_dependents(Keys(entries.history.replay(), revision), is_wanted)?;
 
-    /// `None` if the value is damaged.
-    pub(super) fn value(&self, kv: &KeyValue) -> Option<Vec<u8>> {
-        let whole = if kv.is_in_memory() { kv.clone() } else { self.read_value.as_ref()?(kv)? };
-        Some(whole.parts().value.to_vec())
+        match follow(&mut selection, &mut entries) {
+            Ok(()) | Err(HistoryError::Missed(_)) => drop(history),
+            Err(error) => return Err(error),
+        }
+        if !removals.is_empty() {
+            selection
+                .add_removed(&mut Entries { history: &mut open()?.history, newest: bounds.1, is_wanted }, removals)?;
+        }
+        Ok(Self { selection, end: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect() })
     }
 }
 
-impl PastKeys for PastPage<'_> {
-    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        Some(self.value(self.related.get(key)?).unwrap_or_default())
+/// The moment of the last change of a state, or of the one that is `ahead` of it.
+fn change_number(Replay { machine, .. }: &Replay, apis: ApiSet, ahead: u64) -> Value {
+    match (apis.v2, apis.v3) {
+        (true, false) => (machine.store.index().get() + ahead).to_string().into(),
+        (false, true) => format!("rev:{}", machine.mvcc.revision().get() + ahead).into(),
+        _ => format!("raft:{}", machine.applied.get() + ahead).into(),
+    }
+}
+
+/// Continues the replay for what only later changes can tell.
+fn follow(selection: &mut Selection<'_>, entries: &mut Entries<'_>) -> Result<(), HistoryError> {
+    let options = &selection.options;
+    if selection.query.page.is_none()
+        && options.until.is_none()
+        && options.undoes_deletion
+        && options.dependents_within.is_some()
+    {
+        selection.add_collected(entries)?;
     }
 
-    fn is_selected(&self, key: &[u8]) -> bool {
-        let is_in_query =
-            if self.query.page.is_some() { key.starts_with(&self.query.key) } else { key == self.query.key };
-        is_in_query && self.view.selects(key)
-    }
+    // A Job that has finished since must not run again.
+    let is_job = |key: &[u8]| ObjectKey::among(key, &["jobs"]).is_some();
+    let jobs = selection.candidates.keys.iter().filter(|(at, _)| at.api == ApiVersion::V3 && is_job(&at.key));
+    let mvcc = &entries.history.replay().machine.mvcc;
+    let mut running = Vec::from_iter(jobs.filter_map(|(at, job)| {
+        let latest = mvcc.get(&at.key, mvcc.revision()).filter(|kv| kv.parts().create_revision.get() == job.created)?;
+        is_unfinished_job(&selection.value(job.stored.as_ref()?)?).then(|| latest.clone())
+    }));
 
-    fn finished_job(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.finished_jobs.get(key).cloned()
+    let mut changed = running.clone();
+    loop {
+        for job in changed {
+            let value = selection.value(&job).unwrap_or_default();
+            let is_deleted = value.is_empty() || has_deletion_begun(&value);
+            if is_deleted || !is_unfinished_job(&value) {
+                running.retain(|other| other.key() != job.key());
+                if !is_deleted {
+                    selection.replace(job);
+                }
+            }
+        }
+
+        let Some(step) = (if running.is_empty() { None } else { entries.next(None)? }) else { return Ok(()) };
+        let versions = step.done.changes.into_iter().map(|change| change.kv);
+        changed = versions.filter(|kv| running.iter().any(|job| job.key() == kv.key())).collect();
     }
 }

@@ -13,7 +13,8 @@ pub struct CurrentKey {
     /// `None` for a directory, and for a damaged value.
     pub value: Option<Vec<u8>>,
     pub is_dir: bool,
-    /// A revision, or an index of the v2 API.
+    /// Revisions, or indexes of the v2 API.
+    pub created: u64,
     pub modified: u64,
     pub lease: LeaseId,
 }
@@ -49,8 +50,14 @@ impl CurrentKeys for Replay {
 
 impl Present for Replay {
     fn find(&self, api: ApiVersion, key: &[u8]) -> Option<CurrentKey> {
-        let Version { stored, modified, lease, .. } = Version::find(&self.machine, api, key)?;
-        Some(CurrentKey { is_dir: stored.is_none(), value: stored.and_then(|kv| value(self, &kv)), modified, lease })
+        let Version { stored, created, modified, lease, .. } = Version::find(&self.machine, api, key)?;
+        Some(CurrentKey {
+            is_dir: stored.is_none(),
+            value: stored.and_then(|kv| value(self, &kv)),
+            created,
+            modified,
+            lease,
+        })
     }
 
     fn has_lease(&self, lease: LeaseId) -> bool {

@@ -1,6 +1,6 @@
 //! `restore --yaml`: prints earlier objects for `kubectl apply`, so that the kube-apiserver checks them.
 
-use ringd_values::undo::{Manifest, manifest};
+use ringd_values::objects::{Manifest, Object};
 
 use super::{Step, keys};
 use crate::key_history::HistoryFailure;
@@ -17,13 +17,17 @@ pub(super) fn print_all(steps: &[Step], shows_secrets: bool) -> Result<(), Histo
 
     let (mut secrets, mut unreadable) = (Vec::new(), Vec::new());
     for step in steps {
-        match manifest(&step.key, step.value.as_deref().unwrap_or_default()) {
-            Manifest::Yaml { is_secret: true, .. } if !shows_secrets => secrets.push(step.name()),
-            Manifest::Yaml { text, .. } => print(&format!("---\n{text}")),
-            Manifest::Generated => {
-                eprintln(&format!("note: {} is left out, because Kubernetes creates it", step.name()))
+        let value = step.value.as_deref().unwrap_or_default();
+        match Manifest::of(value) {
+            _ if Object::read(&step.key, value).is_some_and(|object| object.is_generated()) => {
+                eprintln(&format!(
+                    "note: {} is left out, because Kubernetes creates it. To print it, give its key",
+                    step.name()
+                ));
             }
-            Manifest::Unreadable => unreadable.push(step.name()),
+            Some(Manifest { is_secret: true, .. }) if !shows_secrets => secrets.push(step.name()),
+            Some(Manifest { text, .. }) => print(&format!("---\n{text}")),
+            None => unreadable.push(step.name()),
         }
     }
 

@@ -151,6 +151,7 @@ fn options(key: &HistoryKey<'_>, flags: &FlagValues) -> Result<PlanOptions, Hist
         // The manifests are made from the whole earlier objects.
         is_exact: flags.is_set("exact") || flags.is_set("yaml"),
         has_diffs: flags.is_set("patch"),
+        ..PlanOptions::default()
     })
 }
 

@@ -99,7 +99,7 @@ impl<'a> Source<'a> {
                 let mut query =
                     ChangeQuery { key, is_prefix: false, apis, from, to, user, limit: 1, cursor, shows_clients };
                 loop {
-                    let mut search = ChangeSearch::new(query.clone()).with_view(DeletionStarts);
+                    let mut search = ChangeSearch::new(query.clone()).with_view(DeletionStarts::default());
                     while !search.is_complete() {
                         read_section(dirs, ALL_ENTRIES, &mut [&mut search], &always()).map_err(unreadable)?;
                     }

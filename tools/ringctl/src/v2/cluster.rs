@@ -36,7 +36,13 @@ impl Present for V2Cluster {
             }
         };
         let value = (!node.dir).then(|| node.value.into());
-        Some(CurrentKey { value, is_dir: node.dir, modified: node.modified_index, lease: LeaseId::NONE })
+        Some(CurrentKey {
+            value,
+            is_dir: node.dir,
+            created: node.created_index,
+            modified: node.modified_index,
+            lease: LeaseId::NONE,
+        })
     }
 
     fn has_lease(&self, _lease: LeaseId) -> bool {

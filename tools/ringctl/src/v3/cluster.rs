@@ -65,7 +65,13 @@ impl Present for V3Cluster {
         let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
         let kv = self.call::<RangeResponse>(Method::Range, &request)?.kvs.pop()?;
         let (modified, lease) = (kv.mod_revision.cast_unsigned(), LeaseId::new(kv.lease));
-        Some(CurrentKey { value: Some(kv.value), is_dir: false, modified, lease })
+        Some(CurrentKey {
+            value: Some(kv.value),
+            is_dir: false,
+            created: kv.create_revision.cast_unsigned(),
+            modified,
+            lease,
+        })
     }
 
     fn has_lease(&self, lease: LeaseId) -> bool {

@@ -24,7 +24,7 @@ pub(crate) fn is_component(manager: &str) -> bool {
     matches!(manager, "kube-apiserver" | "kube-controller-manager" | "kube-scheduler" | "kubelet")
 }
 
-/// The owner that creates this object again when it is missing, such as `ReplicaSet web-5d59d67564`.
+/// The owner that manages this object, such as `ReplicaSet web-5d59d67564`.
 pub(crate) fn controller(object: &Value) -> Option<String> {
     let owner = items(&object["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true)?;
     Some(format!("{} {}", text(&owner["kind"]), text(&owner["name"])))

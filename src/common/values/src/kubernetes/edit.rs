@@ -2,6 +2,8 @@
 //!
 //! Each function returns `None` if the object has a form that it can't change.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
 use super::table::{Field, Form, Message, Shape, TABLE, Type};
@@ -165,13 +167,14 @@ fn encode(field: &Field, value: &Value) -> Option<Vec<u8>> {
     for value in values {
         match field.item {
             Type::String => wire::put_bytes(&mut out, field.number, value.as_str()?.as_bytes()),
+            Type::Bytes => wire::put_bytes(&mut out, field.number, &BASE64.decode(value.as_str()?).ok()?),
             Type::Bool => wire::put_number(&mut out, field.number, value.as_bool()?.into()),
             Type::Int => wire::put_number(&mut out, field.number, value.as_i64()?.cast_unsigned()),
             Type::Message(index) if TABLE.messages[index].form == Form::Object => {
                 let fields = TABLE.messages[index].fields.iter().map(|field| encode(field, &value[field.name]));
                 wire::put_bytes(&mut out, field.number, &fields.collect::<Option<Vec<_>>>()?.concat());
             }
-            Type::Message(_) | Type::Bytes | Type::Double => return None,
+            Type::Message(_) | Type::Double => return None,
         }
     }
     Some(out)

@@ -74,6 +74,10 @@ impl Table {
         &self.messages[self.kinds.get(&(version, kind)).copied().unwrap_or(0)]
     }
 
+    pub fn kind_names(&self) -> impl Iterator<Item = &'static str> {
+        self.kinds.keys().map(|(_, kind)| *kind)
+    }
+
     fn parse(text: &'static str) -> Option<Self> {
         let lines = [UNKNOWN_KIND].into_iter().chain(text.lines().filter(|line| !line.starts_with('#')));
         let (kinds, messages): (Vec<Vec<_>>, _) =

@@ -4,7 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
-use ringd_values::undo::{CurrentKeys, PastKeys, Rules, Scope, Verdict, has_deletion_begun};
+use ringd_values::objects::has_deletion_begun;
+use ringd_values::undo::{CurrentKeys, Earlier, PastKeys, Role, Rules, Scope, Verdict};
 use ringd_values::{Format, field_manager, intent, summary};
 use serde_json::{Value, json};
 
@@ -57,18 +58,21 @@ impl CurrentKeys for NoKeys {
     fn visit(&self, _: &[u8], _: &mut dyn FnMut(&[u8], &[u8]) -> bool) {}
 }
 
-impl PastKeys for NoKeys {
-    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
-        None
+/// A restore of one key and its value.
+struct OneKey<'a>(&'a [u8], &'a [u8]);
+
+impl PastKeys for OneKey<'_> {
+    fn get(&self, key: &[u8]) -> Option<Earlier> {
+        (key == self.0).then(|| Earlier { value: self.1.to_vec(), role: Role::Named, created: 1, modified: 1 })
     }
 
-    fn is_selected(&self, _: &[u8]) -> bool {
-        false
+    fn selected(&self) -> Vec<&[u8]> {
+        vec![self.0]
     }
+}
 
-    fn finished_job(&self, _: &[u8]) -> Option<Vec<u8>> {
-        None
-    }
+fn judge(key: &[u8], past: &[u8], current: Option<&[u8]>) -> Option<Verdict> {
+    Rules::new(&OneKey(key, past), &NoKeys, Scope::All).judge(key, current)
 }
 
 #[test]
@@ -98,8 +102,7 @@ proptest! {
                 assert_eq!(hunks(&intact, &value).is_empty(), intact == value);
                 assert!(!intent(SECRET_KEY, Some(&intact), Some(&value)).text.contains('→'));
                 for (past, current) in [(&value, None), (&value, Some(&intact)), (&intact, Some(&value))] {
-                    let rules = Rules::new(&NoKeys, &NoKeys, Scope::All);
-                    if let Some(Verdict::Write { value, .. }) = rules.judge(SECRET_KEY, past, current.map(Vec::as_slice)) {
+                    if let Some(Verdict::Write { value, .. }) = judge(SECRET_KEY, past, current.map(Vec::as_slice)) {
                         assert!(!has_deletion_begun(&value));
                     }
                 }
@@ -116,7 +119,7 @@ proptest! {
         prop_assert!(!intent(key.as_bytes(), Some(&old), Some(&new)).text.is_empty());
 
         for current in [None, Some(&*new)] {
-            let verdict = Rules::new(&NoKeys, &NoKeys, Scope::All).judge(key.as_bytes(), &old, current);
+            let verdict = judge(key.as_bytes(), &old, current);
             assert!(!matches!(verdict, Some(Verdict::Write { value, .. }) if has_deletion_begun(&value)));
         }
     }

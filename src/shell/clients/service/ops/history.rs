@@ -40,7 +40,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     } else {
         parse_with_view(query, is_past, calls.now(), (!is_past).then_some(&mut view)).map(|request| (request, None))
     };
-    let (mut request, undo) = match parsed {
+    let (mut request, mut undo) = match parsed {
         Ok(parsed) => parsed,
         Err(message) => return reject(front, 400, &message, context, out),
     };
@@ -48,7 +48,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     let (now, conn) = (calls.now(), Rc::clone(&calls.conn));
     let proofs = Proofs::of_request(&conn.caller, head, &mut calls.last_token, now);
     let identified = HistoryReader::identify(&front.access, &front.member.node.borrow(), &proofs, &mut request);
-    let reader = match identified {
+    let mut reader = match identified {
         Ok(reader) => reader,
         Err(Obstacle::Verify(plan)) => return permissions::verify_password(calls, call.id, plan),
         Err(Obstacle::TurnedOff(message)) => return reject(front, 404, message, context, out),
@@ -58,6 +58,10 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
         }
         Err(Obstacle::Rejected(status, message)) => return reject(front, status, message, context, out),
     };
+
+    if let Some(within @ Some(_)) = undo.as_mut().map(undo::UndoOptions::dependents_within) {
+        *within = reader.widen(&front.access, &front.member.node.borrow());
+    }
 
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());

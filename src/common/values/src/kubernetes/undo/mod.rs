@@ -1,30 +1,25 @@
-//! Decides how an earlier version of a Kubernetes object returns.
+//! Decides how a deleted Kubernetes object returns.
 //!
-//! A restore writes behind the kube-apiserver's back, so nothing checks the object, and controllers act on whatever it says. These
-//! rules restore what people have declared, and never put another identity in the place of a live object. `skips` finds the objects
-//! that Kubernetes creates by itself, `obstacles` those that would do harm, and `repairs` removes the state that has become untrue.
+//! A restore writes behind the kube-apiserver's back, so nothing checks the object, and controllers act on whatever it says. So
+//! these rules only undo deletions. `obstacles` finds the objects that would do harm, `repairs` removes the state that has become
+//! untrue, and `owners` puts each object after its owners.
 
 mod obstacles;
+mod owners;
 mod repairs;
-mod skips;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use serde_json::Value;
 
-use super::declared::{declared, is_terminating};
-use super::edit::Stored;
-use super::keys::{ObjectKey, ROOT};
-use super::{Encryption, MAGIC, Part, items, read, text};
-use crate::yaml;
+pub use owners::Rank;
 
-const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
-const NAMESPACES: &str = "namespaces";
-const SERVICES: &str = "services/specs";
-const VOLUMES: &str = "persistentvolumes";
-/// The beginning of an object in CBOR, which a kube-apiserver can use instead of JSON.
-const CBOR: &[u8] = b"\xd9\xd9\xf7";
+use super::declared::{declared, is_terminating};
+use super::keys::{CLAIMS, ENDPOINTS, NODES, SERVICES};
+use super::object::{NODE_PORTS, Object, uid};
+use super::{Part, read};
 
 /// The keys as they are now. A value that can't be read is empty.
 pub trait CurrentKeys {
@@ -34,36 +29,55 @@ pub trait CurrentKeys {
     fn visit(&self, prefix: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool);
 }
 
-/// The keys at the moment of a restore.
+/// The earlier objects of a restore, with their containers and the keys that they need.
 pub trait PastKeys {
-    /// The value of a key with one of the [`related_prefixes`].
-    fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
+    fn get(&self, key: &[u8]) -> Option<Earlier>;
 
-    /// Whether the restore includes this key.
-    fn is_selected(&self, key: &[u8]) -> bool;
+    /// The keys whose role isn't [`Role::Context`].
+    fn selected(&self) -> Vec<&[u8]>;
+}
 
-    /// For an [unfinished Job](is_unfinished_job), the later version in which it has finished.
-    fn finished_job(&self, key: &[u8]) -> Option<Vec<u8>>;
+pub struct Earlier {
+    pub value: Vec<u8>,
+    pub role: Role,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// Why a restore knows an earlier object.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// The rules only read it.
+    Context,
+    /// Another object needs it.
+    Needed,
+    Selected,
+    /// The operator has given its key.
+    Named,
 }
 
 /// What a restore does with an object.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The live object declares the same.
+    /// There is nothing to do or to report.
     Same,
-    /// Nothing is missing if the object isn't written. Has the reason.
-    Skip(String),
+    /// The live object declares something else.
+    Differs,
+    /// Nothing is missing without the object. Has the reason.
+    Skip(&'static str),
+    /// The operator may miss the object. Has the reason and the remedy.
+    LeaveOut(&'static str),
     /// The object would do harm. Has the reason and the remedy.
     Block(String),
-    /// `notes` say where the result differs from what the operator may expect.
-    Write { value: Vec<u8>, notes: Vec<String> },
+    /// `risks` say where the result differs from what the operator may expect.
+    Write { value: Vec<u8>, note: Option<String>, risks: Vec<String> },
 }
 
 /// The objects that a restore is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     All,
-    /// Those that were deleted, or are being deleted.
+    /// Those whose deletion has begun after the moment.
     Deletion,
     /// Those whose key doesn't exist.
     Missing,
@@ -74,59 +88,109 @@ pub struct Rules<'a> {
     past: &'a dyn PastKeys,
     now: &'a dyn CurrentKeys,
     scope: Scope,
-    /// The results of searches through many objects, by the question.
-    answers: RefCell<BTreeMap<Vec<u8>, obstacles::Evidence>>,
-    addresses: RefCell<BTreeMap<String, obstacles::Addresses>>,
+    owners: owners::Owners<'a>,
+    returning: Answers<bool>,
+    evidence: Answers<Option<bool>>,
+    /// For a prefix, the addresses or UIDs of its live objects, with their keys.
+    holders: Answers<Rc<BTreeMap<String, Vec<u8>>>>,
 }
 
-/// An object that can be decoded.
-struct Case<'a> {
-    key: ObjectKey<'a>,
-    past: Stored,
-    /// The live object with the same UID.
-    live: Option<Stored>,
+/// Results that many objects share, by the question.
+#[derive(Default)]
+struct Answers<T>(RefCell<BTreeMap<Vec<u8>, T>>);
+
+impl<T: Clone> Answers<T> {
+    fn get(&self, question: &[u8], find: impl FnOnce() -> T) -> T {
+        let known = self.0.borrow().get(question).cloned();
+        let answer = known.unwrap_or_else(find);
+        self.0.borrow_mut().insert(question.to_vec(), answer.clone());
+        answer
+    }
 }
 
 impl<'a> Rules<'a> {
     pub fn new(past: &'a dyn PastKeys, now: &'a dyn CurrentKeys, scope: Scope) -> Self {
-        Self { past, now, scope, answers: RefCell::default(), addresses: RefCell::default() }
+        let (returning, evidence, holders) = Default::default();
+        Self { past, now, scope, owners: owners::Owners::new(past), returning, evidence, holders }
     }
 
-    /// Judges the earlier value of a key. `None` if neither value is an object.
-    pub fn judge(&self, key: &[u8], value: &[u8], current: Option<&[u8]>) -> Option<Verdict> {
-        let parts = ObjectKey::parse(key)?;
-        if ![Some(value), current].into_iter().flatten().any(|value| is_object(&parts, value)) {
-            return None;
-        }
-
-        let (past, live) = (Stored::read(value), current.and_then(Stored::read));
-        let has_same_uid = past.as_ref().zip(live.as_ref()).map(|(past, live)| uid(&past.object) == uid(&live.object));
-        if let (Some(past), Some(live), Some(true)) = (&past, &live, has_same_uid)
-            && !is_terminating(&live.object)
-            && (self.scope == Scope::Deletion || declared(&past.object) == declared(&live.object))
-        {
-            return Some(Verdict::Same);
-        }
-        if let Some(reason) = self.reason_to_skip(&parts, past.as_ref().map(|past| &past.object)) {
-            return Some(Verdict::Skip(reason));
-        }
-
-        let obstacle = match has_same_uid {
-            Some(false) => Some(obstacles::OTHER_UID.to_owned()),
-            None if current.is_some() => Some(obstacles::UNKNOWN_UID.to_owned()),
-            _ => self.obstacle(&parts, value, past.as_ref().map(|past| &past.object)),
+    /// `None` if neither the earlier nor the current value is an object.
+    pub fn judge(&self, key: &[u8], current: Option<&[u8]>) -> Option<Verdict> {
+        let earlier = self.past.get(key)?;
+        let Some(object) = Object::read(key, &earlier.value) else {
+            return Object::read(key, current?).map(|_| Verdict::Block(obstacles::OTHER_UID.to_owned()));
         };
-        Some(match (obstacle, past) {
-            (Some(obstacle), _) => Verdict::Block(obstacle),
-            (None, Some(past)) => self.repair(key, Case { key: parts, past, live }),
-            (None, None) => {
-                let encrypted =
-                    |Encryption { key, .. }| format!("encrypted with the key {key}, so its content isn't checked");
-                let note =
-                    Encryption::of(value).map_or_else(|| "can't be decoded, and isn't checked".to_owned(), encrypted);
-                Verdict::Write { value: value.to_vec(), notes: vec![note] }
-            }
+        if (object.key.resource, object.key.name) == ("ranges", NODE_PORTS) {
+            return Some(self.reserve_ports(&object.key, current).unwrap_or(Verdict::Same));
+        }
+
+        Some(match self.refusal(&object, earlier.role, current) {
+            // The line of the object that needs this one has the consequence.
+            Some(_) if earlier.role == Role::Needed => Verdict::Same,
+            Some(verdict) => verdict,
+            None => self.repair(&object, current),
         })
+    }
+
+    /// Whether the restore writes this key.
+    fn returns(&self, key: &[u8]) -> bool {
+        self.returning.get(key, || {
+            self.past.get(key).filter(|earlier| earlier.role != Role::Context).is_some_and(|earlier| {
+                let is_written = |object| self.refusal(&object, earlier.role, self.now.get(key).as_deref()).is_none();
+                Object::read(key, &earlier.value).is_some_and(is_written)
+            })
+        })
+    }
+
+    /// The verdict for an object that isn't written.
+    fn refusal(&self, object: &Object<'_>, role: Role, current: Option<&[u8]>) -> Option<Verdict> {
+        let (past, live) = (object.whole(), current.map(|value| read(value, Part::Whole).unwrap_or_default()));
+        let is_transient = object.is_transient() || self.follows_pods(object);
+        let is_equal = |live| declared(live) == declared(&past);
+
+        Some(match &live {
+            Some(_) if self.scope == Scope::Missing || past.is_null() && current == Some(object.bytes) => Verdict::Same,
+            Some(_) if is_transient && role != Role::Named => Verdict::Same,
+            _ if is_transient => Verdict::Skip("it only describes what was running"),
+            Some(live) if live.is_null() || past.is_null() => Verdict::Block(obstacles::UNKNOWN_UID.to_owned()),
+            Some(live) if uid(live) == uid(&past) && !is_terminating(live) => match self.scope {
+                Scope::All if !is_equal(live) => Verdict::Differs,
+                _ => self.lost_volume(&object.key, live).map_or(Verdict::Same, Verdict::Block),
+            },
+            _ if object.key.resource == NODES && role != Role::Named => {
+                Verdict::LeaveOut("a kubelet registers its Node itself. To restore the Node, give its key")
+            }
+            _ if is_terminating(&past) && self.scope == Scope::Deletion && role == Role::Selected => {
+                Verdict::LeaveOut("its deletion had begun earlier. To restore it, give its key")
+            }
+            Some(live) if uid(live) != uid(&past) => match object.is_generated() && object.key.resource != CLAIMS {
+                true if is_equal(live) => Verdict::Skip("a controller has created an equal one"),
+                _ => Verdict::Block(obstacles::OTHER_UID.to_owned()),
+            },
+            _ => Verdict::Block(self.obstacle(object, &past, live.is_some())?),
+        })
+    }
+
+    /// Whether the object is a list of endpoints, except for a Service without a selector: people write those.
+    fn follows_pods(&self, Object { key, head, .. }: &Object<'_>) -> bool {
+        let name = head["metadata"]["labels"]["kubernetes.io/service-name"].as_str().unwrap_or(key.name);
+        let service = key.sibling(SERVICES, name);
+        let service = || self.past_object(&service).or_else(|| self.current_object(&service));
+        matches!(key.resource, ENDPOINTS | "endpointslices")
+            && service().is_none_or(|service| service["spec"]["selector"].is_object())
+    }
+
+    /// The key of the live object below `prefix` for which `list` has `item`. A prefix always has the same `list`.
+    fn holder(&self, prefix: &[u8], item: &str, list: fn(&Value) -> Vec<String>) -> Option<Vec<u8>> {
+        let holders = self.holders.get(prefix, || {
+            let mut holders = BTreeMap::new();
+            self.now.visit(prefix, &mut |key, value| {
+                holders.extend(read(value, Part::Whole).iter().flat_map(list).map(|item| (item, key.to_vec())));
+                true
+            });
+            holders.into()
+        });
+        holders.get(item).cloned()
     }
 
     fn current_object(&self, key: &[u8]) -> Option<Value> {
@@ -134,105 +198,6 @@ impl<'a> Rules<'a> {
     }
 
     fn past_object(&self, key: &[u8]) -> Option<Value> {
-        read(&self.past.get(key)?, Part::Whole)
-    }
-}
-
-/// Whether a kube-apiserver has stored this value. People also keep manifests in keys of their own.
-fn is_object(key: &ObjectKey<'_>, value: &[u8]) -> bool {
-    if value.starts_with(MAGIC) || Encryption::of(value).is_some() {
-        return true;
-    }
-    match read(value, Part::Metadata) {
-        Some(object) => key.root == ROOT || !uid(&object).is_empty() && object["metadata"]["name"] == key.name,
-        None => key.root == ROOT && value.starts_with(CBOR),
-    }
-}
-
-fn uid(object: &Value) -> &str {
-    text(&object["metadata"]["uid"])
-}
-
-/// Whether Kubernetes has created an object by itself.
-pub(crate) fn is_generated(key: &ObjectKey<'_>, object: &Value) -> bool {
-    skips::own_reason(key, Some(object)).is_some()
-}
-
-/// What [`manifest`] has made of a value.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Manifest {
-    /// YAML for `kubectl apply`.
-    Yaml { text: String, is_secret: bool },
-    /// Kubernetes creates the object by itself.
-    Generated,
-    /// The value is encrypted, or isn't an object.
-    Unreadable,
-}
-
-#[must_use]
-pub fn manifest(key: &[u8], value: &[u8]) -> Manifest {
-    let object = read(value, Part::Whole);
-    if ObjectKey::parse(key).is_some_and(|key| skips::own_reason(&key, object.as_ref()).is_some()) {
-        return Manifest::Generated;
-    }
-
-    let Some(object) = object else { return Manifest::Unreadable };
-    let is_secret = object["kind"] == "Secret";
-    yaml::write(&declared(&object)).map_or(Manifest::Unreadable, |text| Manifest::Yaml { text, is_secret })
-}
-
-/// The prefixes of the earlier objects that the rules for this key may need.
-#[must_use]
-pub fn related_prefixes(key: &[u8]) -> Vec<Vec<u8>> {
-    let Some(key) = ObjectKey::parse(key) else { return Vec::new() };
-    let resource = match key.resource {
-        "persistentvolumeclaims" => Some(VOLUMES),
-        "services/endpoints" => Some(SERVICES),
-        resource => resource.contains('.').then_some(DEFINITIONS),
-    };
-    let namespace = key.namespace.map(|name| key.other(NAMESPACES, name));
-    resource.map(|resource| key.other(resource, "")).into_iter().chain(namespace).collect()
-}
-
-/// Whether the key may be that of a Job. It spares [`is_unfinished_job`] the values of all other keys.
-#[must_use]
-pub fn may_be_job(key: &[u8]) -> bool {
-    ObjectKey::parse(key).is_some_and(|key| key.resource == "jobs")
-}
-
-/// Whether a Job would run if it were restored.
-#[must_use]
-pub fn is_unfinished_job(value: &[u8]) -> bool {
-    let is_final =
-        |condition: &Value| condition["status"] == "True" && matches!(text(&condition["type"]), "Complete" | "Failed");
-    read(value, Part::Whole)
-        .is_some_and(|job| job["kind"] == "Job" && !items(&job["status"]["conditions"]).any(is_final))
-}
-
-/// Whether Kubernetes has begun to delete an object.
-#[must_use]
-pub fn has_deletion_begun(value: &[u8]) -> bool {
-    read(value, Part::Metadata).is_some_and(|object| is_terminating(&object))
-}
-
-/// Whether a change is the first step of a deletion. An object with finalizers stays for some time after it.
-#[must_use]
-pub fn begins_deletion(before: &[u8], after: Option<&[u8]>) -> bool {
-    after.is_none_or(has_deletion_begun) && !has_deletion_begun(before)
-}
-
-/// Objects are written in the order of this number, so that each is there before a controller misses it and creates another one.
-#[must_use]
-pub fn rank(key: &[u8]) -> u8 {
-    let Some(key) = ObjectKey::parse(key) else { return 0 };
-    match key.resource {
-        DEFINITIONS => 0,
-        "serviceaccounts" if key.name == "default" => 1,
-        NAMESPACES => 2,
-        "serviceaccounts" => 3,
-        "controllers" | "cronjobs" | "daemonsets" | "deployments" | "jobs" | "pods" | "replicasets"
-        | "statefulsets" => 5,
-        resource if resource.contains('.') => 5,
-        _ => 4,
+        read(&self.past.get(key)?.value, Part::Whole)
     }
 }

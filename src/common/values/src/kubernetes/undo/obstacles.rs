@@ -3,53 +3,94 @@
 //! One object that the kube-apiserver can't read fails all lists and watches of its kind. The configuration of the kube-apiserver
 //! isn't in the store, so the current objects serve as evidence of what it can read.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
-use super::{DEFINITIONS, NAMESPACES, Rules, SERVICES, Scope, VOLUMES, uid};
+use super::Rules;
 use crate::kubernetes::declared::is_terminating;
-use crate::kubernetes::keys::ObjectKey;
+use crate::kubernetes::keys::{CLAIMS, DEFINITIONS, NODES, ObjectKey, SERVICES, VOLUMES};
+use crate::kubernetes::object::Object;
 use crate::kubernetes::{Encryption, Part, items, read, text};
 
 pub(super) const OTHER_UID: &str =
     "an object with another UID has this name now. To give it the earlier settings, use --yaml and kubectl apply";
-pub(super) const UNKNOWN_UID: &str = "it exists, and can't be read here, so it may be another object with this name. To get the \
-                                      earlier one, delete it with kubectl first, or use --exact";
-
-/// What the current objects say about a form of storage.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Evidence {
-    None,
-    InUse,
-    /// There are objects in other forms only.
-    Retired,
-}
-
-/// The cluster IPs and node ports that are taken, with the keys of their Services.
-pub(super) type Addresses = BTreeMap<String, Vec<u8>>;
+pub(super) const UNKNOWN_UID: &str = "it exists, and can't be read here, so it may be another object with this name, or being \
+                                      deleted. Look at it with kubectl. To overwrite it with the earlier one, use --exact";
 
 impl Rules<'_> {
-    /// `object` is missing if `value` can't be decoded.
-    pub(super) fn obstacle(&self, key: &ObjectKey<'_>, value: &[u8], object: Option<&Value>) -> Option<String> {
-        self.retired_encryption(key, value)
-            .or_else(|| self.removed_custom_version(key, object))
-            .or_else(|| self.retired_version(key, object?))
-            .or_else(|| self.taken_address(key, object?))
-            .or_else(|| self.deleted_storage(key, object?))
-            .or_else(|| self.terminating_namespace(key))
+    /// `past` is the whole object. `exists` says that its deletion hasn't ended.
+    pub(super) fn obstacle(&self, object: &Object<'_>, past: &Value, exists: bool) -> Option<String> {
+        let key = &object.key;
+        let own = match key.resource {
+            _ if past.is_null() && Encryption::of(object.bytes).is_none() => {
+                "it can't be decoded, so it may have been marked for deletion. Use --exact, with --at before its deletion began"
+            }
+            "pods" if exists => "its containers are being stopped. Repeat the restore when it is gone",
+            VOLUMES if !exists && deletes_storage(past) => {
+                "its policy was Delete, so its storage is probably gone. If it isn't, print the volume with --yaml, set the \
+                 policy Retain, and use kubectl apply"
+            }
+            CLAIMS if self.missing_volume(key, past).is_some_and(|volume| !deletes_storage(&volume)) => {
+                "its volume was deleted, but the storage was retained. Restore the PersistentVolume first"
+            }
+            _ => {
+                return self
+                    .deleted_container(key)
+                    .or_else(|| self.retired_encryption(key, object.bytes))
+                    .or_else(|| self.retired_version(key, past))
+                    .or_else(|| self.taken_address(key, past));
+            }
+        };
+        Some(own.to_owned())
     }
 
-    /// `is_same` says whether a value has the form in question, or `None` if it is no evidence.
-    fn evidence(&self, prefix: &[u8], form: &[u8], is_same: impl Fn(&[u8]) -> Option<bool>) -> Evidence {
-        *self.answers.borrow_mut().entry([prefix, b"\0", form].concat()).or_insert_with(|| {
-            let mut evidence = Evidence::None;
+    fn deleted_container(&self, key: &ObjectKey<'_>) -> Option<String> {
+        let is_ending = |key: &[u8]| self.current_object(key).is_some_and(|live| is_terminating(&live));
+        if key.is_container() {
+            return None;
+        }
+        if let Some((name, namespace)) = key.namespace.zip(key.namespace_key())
+            && !self.returns(&namespace)
+            && is_ending(&namespace)
+        {
+            return Some(format!(
+                "the namespace {name} is being deleted, with all that is in it. Restore that first, with --namespace {name}"
+            ));
+        }
+
+        let name = key.definition()?;
+        let definition = key.other(DEFINITIONS, &name);
+        (self.stays_deleted(&definition) || !self.returns(&definition) && is_ending(&definition))
+            .then(|| format!("its CustomResourceDefinition {name} was deleted. Install or restore that first"))
+    }
+
+    pub(super) fn stays_deleted(&self, key: &[u8]) -> bool {
+        !self.returns(key) && self.now.get(key).is_none() && self.past.get(key).is_some()
+    }
+
+    /// The earlier volume of a claim, if it doesn't return.
+    pub(super) fn missing_volume(&self, key: &ObjectKey<'_>, claim: &Value) -> Option<Value> {
+        let volume = key.other(
+            VOLUMES,
+            claim["spec"]["volumeName"].as_str().filter(|name| key.resource == CLAIMS && !name.contains('/'))?,
+        );
+        self.stays_deleted(&volume).then(|| self.past_object(&volume).unwrap_or_default())
+    }
+
+    /// A claim can return too late to stop the deletion of its volume.
+    pub(super) fn lost_volume(&self, key: &ObjectKey<'_>, claim: &Value) -> Option<String> {
+        self.missing_volume(key, claim)
+            .map(|_| "it exists, but its volume was deleted. Check whether the storage still exists".to_owned())
+    }
+
+    /// Whether a live object has a form of storage. `None`, also from `is_same`, means that there is no evidence.
+    fn is_in_use(&self, prefix: &[u8], form: &[u8], is_same: impl Fn(&[u8]) -> Option<bool>) -> Option<bool> {
+        self.evidence.get(&[prefix, b"\0", form].concat(), || {
+            let mut is_in_use = None;
             self.now.visit(prefix, &mut |_, value| {
-                evidence =
-                    is_same(value).map_or(evidence, |same| if same { Evidence::InUse } else { Evidence::Retired });
-                evidence != Evidence::InUse
+                is_in_use = is_same(value).or(is_in_use);
+                is_in_use != Some(true)
             });
-            evidence
+            is_in_use
         })
     }
 
@@ -60,12 +101,11 @@ impl Rules<'_> {
 
         let own = prefix(value);
         let is_same = |other: &[u8]| (!other.is_empty()).then(|| prefix(other) == own);
-        let evidence = match (self.evidence(&key.other(key.resource, ""), own.unwrap_or(b"plain"), is_same), own) {
-            (Evidence::None, Some(own)) => self.evidence(key.root.as_bytes(), own, |other| Some(prefix(other)? == own)),
-            (evidence, _) => evidence,
-        };
+        let in_other_kinds = || self.is_in_use(key.root.as_bytes(), own?, |other| Some(prefix(other)? == own?));
+        let is_in_use =
+            self.is_in_use(&key.other(key.resource, ""), own.unwrap_or(b"plain"), is_same).or_else(in_other_kinds)?;
 
-        (evidence == Evidence::Retired).then(|| match Encryption::of(value) {
+        (!is_in_use).then(|| match Encryption::of(value) {
             Some(Encryption { provider, key, .. }) => format!(
                 "it is encrypted with the {provider} key {key}, which no object of its kind uses now. Make sure that the \
                  EncryptionConfiguration of each kube-apiserver has this key, and use --exact"
@@ -74,133 +114,75 @@ impl Rules<'_> {
         })
     }
 
-    fn removed_custom_version(&self, key: &ObjectKey<'_>, object: Option<&Value>) -> Option<String> {
-        let (group, plural) = key.resource.split_once('/')?;
-        let name = format!("{plural}.{group}");
-        let definition = key.other(DEFINITIONS, &name);
-
-        let earlier = self.past_object(&definition);
-        let current = match self.now.get(&definition) {
-            Some(current) => read(&current, Part::Whole)?,
-            None if earlier.is_none() || self.past.is_selected(&definition) => return None,
-            None => Value::Null,
-        };
-        if current.is_null() || is_terminating(&current) {
-            return Some(format!("its CustomResourceDefinition {name} was deleted. Install or restore that first"));
-        }
-
-        // The version of an encrypted object can be any that was stored at the moment.
-        let possible = match object {
-            Some(object) => vec![text(&object["apiVersion"]).rsplit('/').next()?],
-            None => stored_versions(earlier.as_ref()?),
-        };
-        let stored = stored_versions(&current);
-        let removed = possible.iter().find(|version| !stored.is_empty() && !stored.contains(version))?;
-        Some(format!(
-            "the version {removed} of {name} is no longer stored. Print it with --yaml, convert it, and use kubectl apply"
-        ))
-    }
-
-    /// Kubernetes removes only the alpha and beta versions of its own kinds.
     fn retired_version(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
         let version = text(&object["apiVersion"]);
-        if key.resource.contains('/') || !(version.contains("alpha") || version.contains("beta")) {
-            return None;
-        }
+        let retired = match key.definition() {
+            Some(name) => {
+                let definition = key.other(DEFINITIONS, &name);
+                let stored = stored_versions(&self.current_object(&definition)?);
 
-        let is_same = |other: &[u8]| Some(read(other, Part::Metadata)?["apiVersion"] == version);
-        (self.evidence(&key.other(key.resource, ""), version.as_bytes(), is_same) == Evidence::Retired).then(|| {
-            format!(
-                "the version {version} is no longer stored. Print it with --yaml, convert it, and use kubectl apply"
-            )
-        })
-    }
-
-    /// The message doesn't name the other Service, because the user may not be allowed to read it.
-    fn taken_address(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
-        if key.resource != SERVICES {
-            return None;
-        }
-
-        let mut by_root = self.addresses.borrow_mut();
-        let taken = by_root.entry(key.root.to_owned()).or_insert_with(|| {
-            let mut taken = Addresses::new();
-            self.now.visit(&key.other(SERVICES, ""), &mut |key, value| {
-                let service = read(value, Part::Whole).unwrap_or_default();
-                taken.extend(addresses(&service).map(|address| (address, key.to_vec())));
-                true
-            });
-            taken
-        });
-
-        let own = key.other(SERVICES, &key.path());
-        let address = addresses(object).find(|address| taken.get(address).is_some_and(|holder| *holder != own))?;
+                // The version of an encrypted object can be any that was stored at the moment.
+                let possible = match version.rsplit_once('/') {
+                    Some((_, version)) => vec![version.to_owned()],
+                    None => stored_versions(&self.past_object(&definition)?),
+                };
+                format!(
+                    "{} of {name}",
+                    possible.iter().find(|version| !stored.is_empty() && !stored.contains(version))?
+                )
+            }
+            // Kubernetes removes only the alpha and beta versions of its own kinds.
+            None if version.contains("alpha") || version.contains("beta") => {
+                let is_same = |other: &[u8]| Some(read(other, Part::Metadata)?["apiVersion"] == version);
+                (!self.is_in_use(&key.other(key.resource, ""), version.as_bytes(), is_same)?)
+                    .then(|| version.to_owned())?
+            }
+            None => return None,
+        };
         Some(format!(
-            "another Service has the {address} now. To let Kubernetes choose a new one, use --yaml and kubectl apply"
+            "the version {retired} is no longer stored. Print it with --yaml, convert it, and use kubectl apply"
         ))
     }
 
-    fn deleted_storage(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
-        let is_gone = || self.now.get(&key.other(VOLUMES, key.name)).is_none();
-        (key.resource == VOLUMES && deletes_storage(object) && is_gone()).then(|| {
-            "its policy was Delete, so its storage is probably gone. If it isn't, print the volume with --yaml, set the policy \
-             Retain, and use kubectl apply"
-                .to_owned()
-        })
-    }
-
-    fn terminating_namespace(&self, key: &ObjectKey<'_>) -> Option<String> {
-        let name = key.namespace?;
-        let namespace = key.other(NAMESPACES, name);
-        let current = self.current_object(&namespace).filter(is_terminating)?;
-
-        let returns = self.scope != Scope::Missing
-            && self.past_object(&namespace).is_some_and(|past| uid(&past) == uid(&current));
-        (!returns || !self.past.is_selected(&namespace)).then(|| {
-            format!("the namespace {name} is being deleted, with all that is in it. Run `ringctl restore --namespace {name}`")
-        })
-    }
-
-    /// Whether the object is a claim that can have its earlier volume.
-    pub(super) fn has_volume(&self, key: &ObjectKey<'_>, claim: &Value) -> bool {
-        let Some(name) = claim["spec"]["volumeName"].as_str().filter(|_| key.resource == "persistentvolumeclaims")
-        else {
-            return false;
+    /// The message doesn't name the other object, because the user may not be allowed to read it.
+    fn taken_address(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
+        let remedy = match key.resource {
+            SERVICES => "To let Kubernetes choose a new one, use --yaml and kubectl apply",
+            NODES => "Restart its kubelet, which then registers a new Node",
+            _ => return None,
         };
 
-        let volume = key.other(VOLUMES, name);
-        let Some(current) = self.now.get(&volume) else {
-            // The claim may name a volume that has yet to be created.
-            let Some(past) = self.past_object(&volume) else { return self.past.get(&volume).is_none() };
-            return self.past.is_selected(&volume) && !deletes_storage(&past);
-        };
-
-        let holder = &read(&current, Part::Whole).unwrap_or_default()["spec"]["claimRef"];
-        match text(&holder["uid"]) {
-            "" => holder.is_null() || holder["name"] == key.name && holder["namespace"].as_str() == key.namespace,
-            holder => holder == uid(claim),
-        }
+        let (all, own) = (key.other(key.resource, ""), key.sibling(key.resource, key.name));
+        let is_taken = |address: &String| self.holder(&all, address, addresses).is_some_and(|holder| holder != own);
+        let address = addresses(object).into_iter().find(is_taken)?;
+        Some(format!("another {} has the {address} now. {remedy}", text(&object["kind"])))
     }
 }
 
 /// A new definition has no status yet.
-fn stored_versions(definition: &Value) -> Vec<&str> {
-    let stored = Vec::from_iter(items(&definition["status"]["storedVersions"]).map(text));
-    if stored.is_empty() {
-        items(&definition["spec"]["versions"]).map(|version| text(&version["name"])).collect()
-    } else {
-        stored
+fn stored_versions(definition: &Value) -> Vec<String> {
+    let stored = Vec::from_iter(items(&definition["status"]["storedVersions"]).map(|name| text(name).to_owned()));
+    let declared = items(&definition["spec"]["versions"]).map(|version| text(&version["name"]).to_owned());
+    if stored.is_empty() { declared.collect() } else { stored }
+}
+
+fn addresses(object: &Value) -> Vec<String> {
+    let mut all = Vec::new();
+    for (what, one, list) in [("cluster IP", "clusterIP", "clusterIPs"), ("Pod CIDR", "podCIDR", "podCIDRs")] {
+        let found = items(&object["spec"][list]).chain([&object["spec"][one]]).map(text);
+        all.extend(found.filter(|address| !matches!(*address, "" | "None")).map(|address| format!("{what} {address}")));
     }
+    all.extend(node_ports(object).map(|port| format!("node port {port}")));
+    all
 }
 
-fn addresses(service: &Value) -> impl Iterator<Item = String> {
-    let spec = &service["spec"];
-    let ips = items(&spec["clusterIPs"]).chain([&spec["clusterIP"]]).map(text).filter(|ip| !matches!(*ip, "" | "None"));
-    let ports = items(&spec["ports"]).map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
-    let ports = ports.filter_map(Value::as_u64).filter(|port| *port > 0);
-    ips.map(|ip| format!("cluster IP {ip}")).chain(ports.map(|port| format!("node port {port}")))
+pub(super) fn node_ports(service: &Value) -> impl Iterator<Item = u16> {
+    let ports = items(&service["spec"]["ports"]).map(|port| &port["nodePort"]);
+    ports
+        .chain([&service["spec"]["healthCheckNodePort"]])
+        .filter_map(|port| port.as_u64().filter(|port| *port > 0)?.try_into().ok())
 }
 
-fn deletes_storage(volume: &Value) -> bool {
+pub(super) fn deletes_storage(volume: &Value) -> bool {
     volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
 }

@@ -1,123 +1,129 @@
 //! Removes from an earlier version the state that isn't true any more. An object that needs no repair keeps its exact bytes.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::{Case, DEFINITIONS, NAMESPACES, Rules, Verdict, uid};
+use super::obstacles::{deletes_storage, node_ports};
+use super::{Rules, Verdict};
 use crate::kubernetes::declared::{BINDING, is_chosen, is_terminating};
 use crate::kubernetes::edit::Stored;
-use crate::kubernetes::keys::ObjectKey;
-use crate::kubernetes::{items, text};
+use crate::kubernetes::keys::{CLAIMS, NAMESPACES, ObjectKey, SERVICES, VOLUMES};
+use crate::kubernetes::object::{Object, uid};
+use crate::kubernetes::{Encryption, items, text};
 
 const FINALIZERS: [&str; 2] = ["metadata", "finalizers"];
 const OWNERS: [&str; 2] = ["metadata", "ownerReferences"];
 /// The finalizers that a request for a deletion adds.
-const DELETION_FINALIZERS: [&str; 2] = ["foregroundDeletion", "orphan"];
+const DELETION_FINALIZERS: [&str; 3] = ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io"];
 
 impl Rules<'_> {
-    pub(super) fn repair(&self, whole_key: &[u8], case: Case<'_>) -> Verdict {
-        let Case { key, past: mut object, live } = case;
+    /// `current` is the same object, if its deletion hasn't ended.
+    pub(super) fn repair(&self, object: &Object<'_>, current: Option<&[u8]>) -> Verdict {
+        let mut risks = Vec::new();
+        if object.key.namespace_key().is_some_and(|namespace| self.stays_deleted(&namespace)) {
+            risks.push("its namespace is missing: --namespace restores that".to_owned());
+        }
 
-        let mut notes = Vec::new();
-        let repaired = match live {
-            None => self.revive(whole_key, &key, &mut object, &mut notes),
-            Some(live) if !is_terminating(&live.object) => {
-                return Verdict::Skip("it is in use: to change it, use --yaml and kubectl apply".to_owned());
-            }
-            Some(_) if matches!(key.resource, "pods" | DEFINITIONS) => {
-                return Verdict::Block("its deletion can't be stopped. Repeat the restore when it is gone".to_owned());
-            }
-            Some(live) => {
-                notes.push("its deletion is stopped".to_owned());
-                if key.resource != NAMESPACES {
-                    object = live.clone();
-                }
-                keep_state(&mut object, &live).and_then(|()| stop_deletion(&key, &mut object))
-            }
+        let (value, note) = match Encryption::of(object.bytes) {
+            Some(Encryption { key, .. }) => (
+                Some(object.bytes.to_vec()),
+                Some(format!("encrypted with the key {key}, so its content isn't checked")),
+            ),
+            None => (self.revive(object, current, &mut risks), current.map(|_| "its deletion is stopped".to_owned())),
         };
-
-        match repaired {
-            Some(()) => Verdict::Write { value: object.bytes, notes },
+        match value {
+            Some(value) => Verdict::Write { value, note, risks },
             None => {
                 Verdict::Block("it is stored in a form that can't be adjusted. Use --yaml and kubectl apply".to_owned())
             }
         }
     }
 
-    /// Prepares an object that doesn't exist now.
-    fn revive(
-        &self,
-        whole_key: &[u8],
-        key: &ObjectKey<'_>,
-        object: &mut Stored,
-        notes: &mut Vec<String>,
-    ) -> Option<()> {
-        stop_deletion(key, object)?;
-
-        // The garbage collector would delete an object whose owners are missing, even for a moment.
-        let (present, absent): (Vec<_>, Vec<_>) =
-            items(object.at(&OWNERS)).cloned().partition(|owner| self.exists(key, owner));
-        notes.extend(
-            absent.iter().map(|owner| format!("without its owner {} {}", text(&owner["kind"]), text(&owner["name"]))),
-        );
-        if !absent.is_empty() {
-            object.set(&OWNERS, &present.into())?;
-        }
-
-        if let Some(name) = key.namespace {
-            let namespace = key.other(NAMESPACES, name);
-            if self.past.get(&namespace).is_some()
-                && !self.past.is_selected(&namespace)
-                && self.now.get(&namespace).is_none()
-            {
-                notes.push(format!("its namespace is missing: `ringctl restore --namespace {name}` restores that"));
+    fn revive(&self, earlier: &Object<'_>, current: Option<&[u8]>, risks: &mut Vec<String>) -> Option<Vec<u8>> {
+        let (key, mut object) = (&earlier.key, Stored::read(earlier.bytes)?);
+        if let Some(current) = current {
+            let past = std::mem::replace(&mut object, Stored::read(current)?);
+            object.copy(&FINALIZERS, &past)?;
+            if key.resource != NAMESPACES && key.is_container() {
+                object.copy(&["status"], &past)?;
             }
+
+            // Controllers ignore a generation that they have already seen.
+            if let Some(generation) = object.at(&["metadata", "generation"]).as_i64() {
+                object.set(&["metadata", "generation"], &generation.saturating_add(1).into())?;
+            }
+        }
+        stop_deletion(key, &mut object)?;
+
+        // The garbage collector would delete the object, at the latest after its next start.
+        let (present, absent): (Vec<_>, Vec<_>) =
+            items(object.at(&OWNERS)).cloned().partition(|owner| self.has_owner(key, owner));
+        for owner in absent {
+            risks.push(format!("without its owner {} {}", text(&owner["kind"]), text(&owner["name"])));
+            object.set(&OWNERS, &present.clone().into())?;
         }
 
         match key.resource {
-            "pods" => unschedule(object),
-            "persistentvolumeclaims"
-                if object.at(&["spec", "volumeName"]).is_string() && !self.has_volume(key, &object.object) =>
-            {
-                notes.push("its volume is gone or taken, so it gets a new, empty one".to_owned());
-                unbind(object)
-            }
-            "jobs" => match self.past.finished_job(whole_key) {
-                Some(finished) => object.copy(&["status"], &Stored::read(&finished)?),
-                None => Some(()),
-            },
-            _ => Some(()),
+            "pods" => unschedule(&mut object)?,
+            VOLUMES if current.is_none() => risks.push("make sure that its storage still exists".to_owned()),
+            CLAIMS => self.bind(key, &mut object, risks)?,
+            _ => {}
         }
+        Some(object.bytes)
     }
 
-    /// Whether an owner exists under the key that its kind usually has.
-    fn exists(&self, key: &ObjectKey<'_>, owner: &Value) -> bool {
-        let (kind, name) = (text(&owner["kind"]).to_lowercase(), text(&owner["name"]));
-        let plural = match kind.as_str() {
-            "node" => "minions".to_owned(),
-            "service" => super::SERVICES.to_owned(),
-            kind if kind.ends_with('s') => format!("{kind}es"),
-            kind => kind.strip_suffix('y').map_or(format!("{kind}s"), |stem| format!("{stem}ies")),
+    /// Kubernetes would mark a bound claim without its volume as lost.
+    fn bind(&self, key: &ObjectKey<'_>, claim: &mut Stored, risks: &mut Vec<String>) -> Option<()> {
+        let volume =
+            self.current_object(&key.other(VOLUMES, text(claim.at(&["spec", "volumeName"])))).unwrap_or_default();
+        let holder = &volume["spec"]["claimRef"];
+        let is_free = match text(&holder["uid"]) {
+            "" => holder.is_null() || holder["name"] == key.name && holder["namespace"].as_str() == key.namespace,
+            holder => holder == uid(&claim.object),
         };
 
-        let group = text(&owner["apiVersion"]).split('/').next().unwrap_or_default();
-        let paths = [ObjectKey { name, ..*key }.path(), name.to_owned()];
-        let keys = [format!("{group}/{plural}"), plural]
-            .into_iter()
-            .flat_map(|resource| paths.clone().map(|path| key.other(&resource, &path)));
-        keys.filter_map(|key| self.current_object(&key))
-            .any(|found| uid(&found) == text(&owner["uid"]) && !is_terminating(&found))
+        if !is_free || self.missing_volume(key, &claim.object).is_some() {
+            risks.push("its volume is gone or taken, so it gets a new, empty one".to_owned());
+            claim.remove(&["spec", "volumeName"])?;
+            BINDING.into_iter().try_for_each(|name| claim.remove(&["metadata", "annotations", name]))?;
+            claim.set(&["status"], &json!({"phase": "Pending"}))?;
+        } else if deletes_storage(&volume) && volume["status"]["phase"] == "Released" {
+            risks.push(
+                "its volume was released with the policy Delete, so the storage may be deleted anyway".to_owned(),
+            );
+        }
+        Some(())
     }
-}
 
-/// Takes from the live object what controllers have found out since.
-fn keep_state(object: &mut Stored, live: &Stored) -> Option<()> {
-    object.copy(&["status"], live)?;
-    object.copy(&OWNERS, live)?;
+    /// Marks the node ports of the restored Services as used. Kubernetes would give them to others for up to three minutes.
+    pub(super) fn reserve_ports(&self, key: &ObjectKey<'_>, current: Option<&[u8]>) -> Option<Verdict> {
+        let mut ranges = Stored::read(current?)?;
+        let (first, last) = text(ranges.at(&["range"])).split_once('-')?;
+        let range = first.parse::<u16>().ok()?..=last.parse().ok()?;
 
-    // Controllers ignore a generation that they have already seen.
-    let generation = live.at(&["metadata", "generation"]).as_i64();
-    generation
-        .map_or(Some(()), |generation| object.set(&["metadata", "generation"], &generation.saturating_add(1).into()))
+        // The data is a big-endian number with a bit for each port.
+        let mut bits = BASE64.decode(text(ranges.at(&["data"]))).ok()?;
+        bits.reverse();
+        let before = bits.clone();
+        for key in self.past.selected().into_iter().filter(|other| other.starts_with(&key.other(SERVICES, ""))) {
+            let service = self.current_object(key).or_else(|| self.past_object(key).filter(|_| self.returns(key)));
+            for port in service.iter().flat_map(node_ports).filter(|port| range.contains(port)) {
+                let bit = usize::from(port - range.start());
+                bits.resize(bits.len().max(bit / 8 + 1), 0);
+                bits[bit / 8] |= 1 << (bit % 8);
+            }
+        }
+
+        let is_changed = bits != before;
+        bits.reverse();
+        ranges.set(&["data"], &BASE64.encode(bits).into())?;
+        is_changed.then(|| Verdict::Write {
+            value: ranges.bytes,
+            note: Some("reserves the node ports".to_owned()),
+            risks: Vec::new(),
+        })
+    }
 }
 
 fn stop_deletion(key: &ObjectKey<'_>, object: &mut Stored) -> Option<()> {
@@ -153,11 +159,4 @@ fn unschedule(pod: &mut Stored) -> Option<()> {
         Value::Null => pod.set(&["status"], &json!({"phase": "Pending"})),
         class => pod.set(&["status"], &json!({"phase": "Pending", "qosClass": class})),
     }
-}
-
-/// Kubernetes would mark a bound claim without its volume as lost.
-fn unbind(claim: &mut Stored) -> Option<()> {
-    claim.remove(&["spec", "volumeName"])?;
-    BINDING.into_iter().try_for_each(|name| claim.remove(&["metadata", "annotations", name]))?;
-    claim.set(&["status"], &json!({"phase": "Pending"}))
 }
