@@ -172,7 +172,7 @@ fn run_shared(
 
 /// Whether only the v3 API has the key of a command about the history, or has had it. The cheap questions come first.
 fn is_key_of_v3(call: &Invocation, client: &mut Client, line: &CommandLine, lacks_only_v2_login: bool) -> bool {
-    let all_keys = line.flags.is_set("feed").then_some(&b""[..]);
+    let all_keys = (line.flags.is_set("feed") || line.flags.has("since")).then_some(&b""[..]);
     let Some(key) = line.args.first().map(AsRef::as_ref).or(all_keys) else { return false };
     let (path, is_prefix) = (clean_path(key), line.flags.is_set("prefix") || key.is_empty() || key.ends_with(b"/"));
 

@@ -11,6 +11,7 @@ use ringd_cli::filters;
 use ringd_client::{Client, ClientError, clean_path};
 use ringd_core::history::text::{escape, short_value};
 use ringd_input::terminal::{self, Layout, item};
+use ringd_values::objects::may_belong_to;
 use serde_json::Value;
 
 use crate::decode::ValueDecoder;
@@ -29,6 +30,10 @@ const EARLY_FAILURES_MAX: u32 = 3;
 /// A response fails early if it has an error within this time, or before all past changes have arrived.
 const EARLY: Duration = Duration::from_secs(1);
 
+/// The root of Kubernetes that `--namespace` tries first, and the prefix of all roots.
+pub const DEFAULT_ROOT: &[u8] = b"/registry/";
+pub const ANY_ROOT: &[u8] = b"/";
+
 pub const MOMENT: &str =
     "an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)";
 
@@ -45,7 +50,7 @@ pub const LOG_FLAGS: &[FlagSpec] = &[
     flag(
         &["feed"],
         FlagKind::Bool,
-        "say what each change has done, and leave out status updates, leases and events; <key> is then optional",
+        "say what each change has done and how to undo accidents, without status updates, leases and events; <key> is optional",
     )
     .in_any_order(),
     flag(&["follow", "f"], FlagKind::Bool, "continue with new changes until Ctrl-C"),
@@ -223,6 +228,30 @@ pub fn latest(client: &mut Client, query: &HistoryQuery, wanted: u64) -> Result<
     add_older(client, query, first, wanted)
 }
 
+/// Sends a request with a parameter that older members reject, and repeats it without the parameter for them.
+pub fn if_supported<T>(
+    name: Option<&'static str>,
+    query: &HistoryQuery,
+    mut send: impl FnMut(&HistoryQuery) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let Some(name) = name else { return send(query) };
+    match send(&[&query[..], &[(name, b"true".to_vec())]].concat()) {
+        Err(ClientError::Refused(why)) if why.starts_with(&format!("unknown parameter {name:?}")) => send(query),
+        response => response,
+    }
+}
+
+/// The key below which a namespace has changes, if any. The user may be allowed to read only the default root.
+fn root_of<'k>(client: &mut Client, key: &'k [u8], namespace: &str) -> Option<&'k [u8]> {
+    let roots = if key.is_empty() { vec![DEFAULT_ROOT, ANY_ROOT] } else { vec![key] };
+    roots.into_iter().find(|root| {
+        let mut query = HistoryKey { api: "3", key: root }.query();
+        query.extend([("prefix", b"true".to_vec()), ("namespace", namespace.into())]);
+        // The search itself reports an error.
+        latest(client, &query, 1).map_or(*root != ANY_ROOT || !key.is_empty(), |(changes, _)| !changes.is_empty())
+    })
+}
+
 fn limit(wanted: u64) -> Vec<u8> {
     wanted.min(PAGE_MAX).to_string().into_bytes()
 }
@@ -261,8 +290,18 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         .ok()
         .filter(|count| *count > 0)
         .ok_or_else(|| HistoryFailure::Plain(format!("--lines: expected a positive number, but got {count}")))?;
-    let is_prefix = flags.is_set("prefix") || key.key.ends_with(b"/") || key.key.is_empty();
-    let query = log_query(key, is_prefix, flags).map_err(HistoryFailure::Plain)?;
+    let is_root = flags.given("namespace").is_some_and(|name| !may_belong_to(key.key, name));
+    let is_prefix = flags.is_set("prefix") || is_root || key.key.ends_with(b"/") || key.key.is_empty();
+    let mut query = log_query(key, is_prefix, flags).map_err(HistoryFailure::Plain)?;
+
+    // A later parameter replaces an earlier one.
+    let root = flags.given("namespace").map(|name| (name, root_of(client, key.key, name)));
+    query.extend(root.filter(|_| key.key.is_empty()).map(|(_, root)| ("key", root.unwrap_or(DEFAULT_ROOT).to_vec())));
+    if let Some((name, None)) = root {
+        eprintln(&format!(
+            "note: the history has no changes in a namespace {name}. Check the name: `ringctl log --feed` shows all namespaces"
+        ));
+    }
 
     let (is_feed, shows_managed_fields) = (flags.is_set("feed"), flags.is_set("show-managed-fields"));
     let decodes = is_feed || flags.is_set("decode") || flags.is_set("patch") || flags.has("namespace");
@@ -280,6 +319,7 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         }
         return follow(client, query, wanted, &mut printer);
     }
+
     let (changes, last) = latest(client, &query, wanted)?;
     printer.print(changes.iter().rev());
     for note in notes(&last) {
@@ -373,16 +413,21 @@ fn number(change: &Value) -> String {
     }
 }
 
+fn other_root(change: &Value) -> Option<&str> {
+    change["root"].as_str().filter(|root| root.as_bytes() != DEFAULT_ROOT)
+}
+
 /// As in `07:20:51 Deployment shop/web kubectl-set image 1.4 → 1.5  (rev:397)`.
 fn feed_line(change: &Value) -> String {
     let text = |name: &str| Some(terminal::escape(change[name].as_str()?, Layout::OneLine).into_owned());
     let time = change["time"].as_str().and_then(|time| time.get(11..19)).map(str::to_owned);
     let key = bytes(change, "key").map(|key| escape(&key, false));
+    let root = other_root(change).map_or_else(String::new, |root| format!("  in {}", escape(root.as_bytes(), false)));
 
     // The user of all objects is the kube-apiserver.
     let author = text(if change["object"].is_string() { "manager" } else { "user" });
     let words: Vec<String> = [time, text("object").or(key), author, text("intent")].into_iter().flatten().collect();
-    format!("{}\n", item(&format!("{}  ({})", words.join(" "), number(change))))
+    format!("{}\n", item(&format!("{}  ({}){root}", words.join(" "), number(change))))
 }
 
 fn line(change: &Value, has_key: bool, decodes: bool) -> String {
@@ -430,7 +475,7 @@ fn shown_value(change: &Value, decodes: bool) -> Option<String> {
 }
 
 /// The client, as far as it is known, and the member that received its request.
-fn author(change: &Value) -> Option<String> {
+pub fn author(change: &Value) -> Option<String> {
     let part = |name: &str| change[name].as_str().map(|text| escape(text.as_bytes(), false));
     let who = [part("user"), part("client")].into_iter().flatten().collect::<Vec<_>>().join("@");
     let program = part("program").map(|program| format!("({program})"));

@@ -2,15 +2,15 @@
 
 use ringd_values::objects::{Manifest, Object};
 
-use super::{Step, keys};
+use super::{Plan, keys};
 use crate::key_history::HistoryFailure;
 use crate::output::{eprintln, list_names, print};
 
 /// Fails after the output if objects are missing in it.
-pub(super) fn print_all(steps: &[Step], shows_secrets: bool) -> Result<(), HistoryFailure> {
-    let mut steps = Vec::from_iter(steps.iter().filter(|step| step.is_written()));
+pub(super) fn print_all(plan: &Plan, shows_secrets: bool) -> Result<(), HistoryFailure> {
+    let mut steps = plan.writes();
     // The kube-apiserver accepts nothing in a namespace before the Namespace.
-    steps.sort_by_key(|step| (!step.key.starts_with(b"/registry/namespaces/"), step.order));
+    steps.sort_by_key(|step| !step.is_kind("Namespace"));
     if steps.is_empty() {
         eprintln("No object differs from that state.");
     }
@@ -19,7 +19,9 @@ pub(super) fn print_all(steps: &[Step], shows_secrets: bool) -> Result<(), Histo
     for step in steps {
         let value = step.value.as_deref().unwrap_or_default();
         match Manifest::of(value) {
-            _ if Object::read(&step.key, value).is_some_and(|object| object.is_generated()) => {
+            _ if plan.request.is_prefix
+                && Object::read(&step.key, value).is_some_and(|object| object.is_generated()) =>
+            {
                 eprintln(&format!(
                     "note: {} is left out, because Kubernetes creates it. To print it, give its key",
                     step.name()

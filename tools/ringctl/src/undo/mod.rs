@@ -3,12 +3,15 @@
 
 mod manifests;
 mod plan;
+mod preview;
 mod report;
+mod request;
 mod sources;
 mod step;
 
 pub use plan::Plan;
 pub use report::Report;
+pub use request::PlanRequest;
 pub use sources::{Cluster, Source};
 pub use step::Step;
 
@@ -36,47 +39,57 @@ pub const V3_FLAGS: &[FlagSpec] = &[
     switch(&["leased"], "also restore keys that had a lease or a TTL"),
     switch(&["patch", "p"], "show how existing values change in the preview"),
     switch(&["prefix"], "also restore keys below <key> (API 3: keys that begin with <key>)"),
+    flag(&["since"], FlagKind::Text, "undo the deletions from this moment on; <key> is optional").in_any_order(),
+    flag(&["until"], FlagKind::Text, "with --since, undo only the deletions up to this moment")
+        .with_default("now")
+        .in_any_order(),
     switch(&["yes"], "don't ask for a confirmation after the preview"),
-    switch(&["exact"], "write the earlier bytes of Kubernetes objects, also of those that would be skipped or blocked"),
+    switch(&["exact"], "write the earlier bytes of Kubernetes objects, also of live, skipped and blocked ones"),
     flag(&["namespace"], FlagKind::Text, "restore this Kubernetes namespace and its objects; <key> is optional")
+        .in_any_order(),
+    flag(&["settle"], FlagKind::Time, "how long the restored Kubernetes objects must stay")
+        .with_default("5s")
         .in_any_order(),
     switch(&["show-managed-fields"], "with --patch, also compare managedFields and the last-applied copy"),
     switch(&["show-secrets"], "with --yaml, also print Secrets"),
     switch(&["yaml"], "write nothing, and print the Kubernetes objects for kubectl apply"),
 ];
-pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(9).0;
+pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(11).0;
 
 pub const DESCRIPTION: &str = "\
-Without --at, the command undoes the last deletion of the key or namespace. With no other option, it
-restores one key at once. Otherwise it shows a preview and asks first. It deletes nothing, and fails
-for keys that another client changes at the same time. In API 2, restored keys have no TTL. In API 3,
-existing keys keep their current lease. Kubernetes objects are skipped if a controller creates them
-again, and blocked if they would harm the cluster.";
+Without --at or --since, the command undoes the last deletion of the key or namespace. With no other
+option, it restores one key at once. Otherwise it shows a preview and asks first. It deletes nothing,
+and fails for keys that another client changes at the same time. In API 2, restored keys have no TTL.
+In API 3, existing keys keep their current lease. Deleted Kubernetes objects return with their
+dependents, and live ones stay as they are. `ringctl log --feed` prints the range of an accident.";
 
 /// Whether the command shows a preview, instead of restoring one key at once.
 pub fn has_preview(flags: &FlagValues) -> bool {
-    let switches = ["deleted", "dry-run", "exact", "leased", "patch", "yaml"];
-    selects_many(flags) || flags.has("data-dir") || switches.iter().any(|name| flags.is_set(name))
+    ["deleted", "dry-run", "exact", "leased", "patch", "prefix", "yaml"].iter().any(|name| flags.is_set(name))
+        || flags.has("data-dir")
+        || is_key_optional(flags)
 }
 
-fn selects_many(flags: &FlagValues) -> bool {
-    flags.is_set("prefix") || flags.has("namespace")
+pub fn is_key_optional(flags: &FlagValues) -> bool {
+    ["namespace", "since", "until"].iter().any(|name| flags.has(name))
 }
 
 /// The step of a restore without a preview. `seen` is the key as it was before the plan was made, which can take
 /// long. Nobody has seen a later change, so that isn't overwritten.
-pub fn single_step(plan: Plan, key: &HistoryKey<'_>, seen: Step) -> Result<Step, String> {
+pub fn single_step(plan: &Plan, key: &HistoryKey<'_>, seen: Step) -> Result<Step, String> {
     let name = key.name();
-    match plan.steps.into_iter().next() {
-        None if plan.undoes_deletion => {
-            Err(format!("{name} exists again. To set it to the value before its deletion, add --at {}", plan.moment))
+    let moment = &plan.request.moment;
+    match plan.steps.iter().find(|step| step.key == key.key).or(plan.steps.first()).cloned() {
+        None if plan.request.options.undoes_deletion => {
+            Err(format!("{name} exists again. To set it to the value before its deletion, add --at {moment}"))
         }
         None if seen.current > 0 => Ok(seen),
         None => Err(conflict(key)),
         Some(step) => match (&step.reason, &step.obstacle) {
+            _ if step.differs => Err(plan.rollback_advice(&step)),
             (Some(reason), _) => Err(format!("{name} was not restored: {reason}. --exact writes it anyway")),
             (_, Some(obstacle)) => Err(format!("{name} was not restored: {obstacle}")),
-            _ if step.value.is_none() => Err(format!("{name} was a directory: add --prefix --at {}", plan.moment)),
+            _ if step.value.is_none() => Err(format!("{name} was a directory: add --prefix --at {moment}")),
             _ if step.current != seen.current => Err(conflict(key)),
             // Without a preview, the user doesn't learn that the key would end with its earlier lease.
             _ if step.current == 0 => Ok(Step { lease: 0, ..step }),
@@ -95,29 +108,29 @@ pub fn print_notes(step: &Step, api: &str) {
     }
 }
 
-/// Shows the preview, and asks for a confirmation. Returns the keys to write in their order, or `None` if nothing is to be written.
-pub fn prepare(plan: Plan, flags: &FlagValues, is_json: bool) -> Result<Option<(Vec<Step>, Report)>, HistoryFailure> {
+/// Shows the preview, and asks for a confirmation. Returns `None` if nothing is to be written.
+pub fn prepare(plan: &Plan, flags: &FlagValues, is_json: bool) -> Result<Option<Report>, HistoryFailure> {
     if flags.is_set("yaml") {
-        return manifests::print_all(&plan.steps, flags.is_set("show-secrets")).map(|()| None);
+        return manifests::print_all(plan, flags.is_set("show-secrets")).map(|()| None);
     }
 
-    plan.print(is_json);
+    plan.print(is_json, flags.is_set("show-managed-fields"));
     if flags.is_set("dry-run") {
         return Ok(None);
     }
+    if let Some(step) =
+        plan.steps.iter().find(|step| step.differs && !plan.request.is_prefix && step.key == plan.request.key)
+    {
+        return Err(HistoryFailure::Plain(plan.rollback_advice(step)));
+    }
 
-    let total = plan.steps.iter().filter(|step| step.is_written()).count();
-    let repetition = if plan.undoes_deletion { String::new() } else { format!("--at {} ", plan.moment) };
+    let total = plan.writes().len();
+    let repetition = if flags.has("at") || flags.has("since") { plan.request.moments() + " " } else { String::new() };
     if total > 0 && !flags.is_set("yes") && input::confirm(&format!("Restore {}?", keys(total))) != Some(true) {
         let remedy = format!("To restore these keys, repeat the command with {repetition}--yes");
         return Err(HistoryFailure::Plain(format!("nothing was restored. {remedy}")));
     }
-
-    let Plan { mut steps, moment, .. } = plan;
-    let blocked = steps.iter().filter(|step| step.action() == "blocked").count();
-    steps.retain(Step::is_written);
-    steps.sort_by_key(|step| step.order);
-    Ok(Some((steps, Report::new(total, blocked, moment, is_json))))
+    Ok(Some(Report::new(plan, is_json)))
 }
 
 fn keys(count: usize) -> String {

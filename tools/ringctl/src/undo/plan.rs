@@ -1,190 +1,123 @@
-//! Reads all pages of a plan, and prints the preview.
+//! Reads all pages of a plan.
 
-use ringd_cli::filters;
-use ringd_client::{ClientError, clean_path};
-use ringd_core::history::undo::PlanOptions;
-use ringd_values::{Format, Secrets};
-use serde_json::{Value, json};
+use ringd_client::ClientError;
+use ringd_values::objects::Object;
+use serde_json::Value;
 
-use super::{Source, Step, keys, selects_many};
+use super::request::only_root;
+use super::{PlanRequest, Source, Step};
 use crate::flags::FlagValues;
-use crate::key_history::{HistoryFailure, HistoryKey, MOMENT, bytes};
+use crate::key_history::{ANY_ROOT, DEFAULT_ROOT, HistoryFailure, HistoryKey};
 use crate::moment;
-use crate::output::{eprintln, list_names, println};
+use crate::output::eprintln;
 
-const UNCHECKED: &str = "this member runs an older version of ringd, which doesn't check Kubernetes objects before they are \
-                         restored. Upgrade it, or ask another member";
-
-/// What a command asks of a [`Source`].
-pub struct PlanRequest<'a> {
-    pub key: &'a HistoryKey<'a>,
-    pub is_prefix: bool,
-    pub options: PlanOptions,
-}
+const UNCHECKED: &str = "this member runs an older version of ringd, which doesn't restore Kubernetes objects safely. Upgrade \
+                         it, or ask another member";
 
 /// The keys that differ from an earlier moment.
 pub struct Plan {
-    pub(super) steps: Vec<Step>,
-    /// The moment in a notation that doesn't depend on the current time.
-    pub(super) moment: String,
-    pub(super) undoes_deletion: bool,
+    pub request: PlanRequest,
+    /// In the order of their keys.
+    pub steps: Vec<Step>,
+    /// The workloads to write again afterwards, so that their controllers create the missing Pods.
+    pub touched: Vec<String>,
     /// The moment in all notations.
-    position: Value,
-    shows_managed_fields: bool,
+    pub(super) position: Value,
+    /// The number of keys that existed at the moment, or were deleted in the range.
+    compared: u64,
 }
 
 impl Plan {
-    /// Also prints how old the earlier state is.
+    /// The first plan of a command. Also prints how old the earlier state is.
     pub fn read(mut source: Source<'_>, key: &HistoryKey<'_>, flags: &FlagValues) -> Result<Self, HistoryFailure> {
-        let request = PlanRequest { key, is_prefix: selects_many(flags), options: options(key, flags)? };
-        let at = match flags.given("at").filter(|_| !request.options.undoes_deletion) {
-            Some(at) => at.to_owned(),
-            None => before_last_deletion(&mut source, &request)?,
+        let request = PlanRequest::new(&mut source, key, flags)?;
+        let plan = match &request.options.namespace {
+            Some(name) => Self::of_namespace(&mut source, &request, name)?,
+            None => Self::of(&mut source, request.clone())?,
         };
-
-        let mut plan = Self {
-            steps: Vec::new(),
-            moment: at.clone(),
-            undoes_deletion: request.options.undoes_deletion,
-            position: Value::Null,
-            shows_managed_fields: flags.is_set("show-managed-fields"),
-        };
-        let compared = plan.read_pages(&mut source, &request, request.is_prefix && !flags.is_set("leased"))?;
-        if compared == 0 {
-            return Err(source.explain_missing_key(&request, &at).unwrap_or_else(|| nothing_found(&request, &at)));
+        if plan.compared == 0 {
+            return Err(source.explain_missing_key(&request).unwrap_or_else(|| plan.nothing_found(&request.moment)));
         }
 
-        let reason = if plan.undoes_deletion { ", before the last deletion" } else { "" };
+        let reason = match request.since {
+            Some(_) => ", before the range",
+            None if request.options.undoes_deletion => ", before the last deletion",
+            None => "",
+        };
         eprintln(&format!("State at {}{reason}", moment::describe(&plan.position, key.api)));
-        source.warn_if_it_ends_before(&at);
+        source.warn_if_it_ends_before(
+            request.since.as_ref().map_or(&request.moment, |_| request.until.as_deref().unwrap_or("now")),
+        );
         Ok(plan)
     }
 
-    /// Returns the number of keys that existed at the moment.
-    fn read_pages(
-        &mut self,
-        source: &mut Source<'_>,
-        request: &PlanRequest<'_>,
-        skips_leased: bool,
-    ) -> Result<u64, HistoryFailure> {
+    fn of_namespace(source: &mut Source<'_>, request: &PlanRequest, name: &str) -> Result<Self, HistoryFailure> {
+        let mut below = |key: &[u8]| Self::of(source, PlanRequest { key: key.to_vec(), ..request.clone() });
+        let mut plan = below(if request.key.is_empty() { DEFAULT_ROOT } else { &request.key })?;
+        if request.key.is_empty() && plan.compared == 0 {
+            // The user may be allowed to read only the default root.
+            plan = below(ANY_ROOT).ok().filter(|plan| plan.compared > 0).unwrap_or(plan);
+        }
+
+        let roots = plan.steps.iter().filter_map(|step| Some(step.root.as_ref()?.as_bytes()));
+        if request.key != ANY_ROOT
+            && let Some(root) = only_root(roots, name)?.filter(|root| root.starts_with(&plan.request.key))
+        {
+            plan.request.key = root.to_vec();
+        }
+        Ok(plan)
+    }
+
+    pub fn of(source: &mut Source<'_>, mut request: PlanRequest) -> Result<Self, HistoryFailure> {
         let invalid = || ClientError::Refused("the server has sent an invalid plan".to_owned());
-        let (mut next, mut compared) = (None, 0);
+        let (mut steps, mut touched, mut compared, mut next) = (Vec::new(), Vec::new(), 0, None);
         loop {
-            let (lines, mut end) = source.page(request, &self.moment, next.as_deref())?;
-            for line in lines.iter().chain(end["skipped"].as_array().into_iter().flatten()) {
-                self.steps.push(Step::new(line, skips_leased).ok_or_else(invalid)?);
+            let (lines, mut end) = source.page(&request, next.as_deref())?;
+            let list = |name: &str| end[name].as_array().into_iter().flatten();
+            for line in lines.iter().chain(list("skipped")) {
+                steps.push(Step::new(line, request.skips_leased).ok_or_else(invalid)?);
             }
-            if !end["skipped"].is_array() && self.steps.iter().any(may_be_object) {
+            if !end["touch"].is_array()
+                && request.api == "3"
+                && !request.options.is_exact
+                && steps.iter().any(is_object)
+            {
                 return Err(ClientError::Refused(UNCHECKED.to_owned()).into());
             }
-
+            touched.extend(list("touch").filter_map(Value::as_str).map(str::to_owned));
             compared += end["compared"].as_u64().ok_or_else(invalid)?;
-            end["moment"].as_str().ok_or_else(invalid)?.clone_into(&mut self.moment);
-            self.position = end["at"].take();
-            next = end["next"].as_str().map(str::to_owned);
+
+            let text = |name: &str| end[name].as_str().map(str::to_owned);
+            request.moment = text("moment").ok_or_else(invalid)?;
+            (request.since, request.until, next) = (text("since"), text("until"), text("next"));
             if next.is_none() {
-                self.steps.sort_by(|one, other| one.key.cmp(&other.key));
-                return Ok(compared);
+                steps.sort_by(|one, other| one.key.cmp(&other.key));
+                return Ok(Self { request, steps, touched, position: end["at"].take(), compared });
             }
         }
     }
 
-    pub(super) fn print(&self, is_json: bool) {
-        let count = |action| self.steps.iter().filter(|step| step.action() == action).count();
-        let (create, replace, moment) = (count("create"), count("replace"), &self.moment);
-        if is_json {
-            self.steps.iter().for_each(Step::print_json);
-            println(&json!({"at": moment, "create": create, "replace": replace, "state": self.position}).to_string());
-        } else {
-            self.steps.iter().for_each(|step| step.print(self.shows_managed_fields));
-            let blocked = Some(count("blocked")).filter(|count| *count > 0).map(|count| format!(", {count} blocked"));
-            let blocked = blocked.unwrap_or_default();
-            println(&format!(
-                "Preview for --at {moment}: {create} to create, {replace} to replace{blocked}. All other keys stay."
-            ));
-        }
-
-        self.warn("had a lease or a TTL, and will be restored only with --leased", |step| step.is_skipped);
-        self.warn("had a lease or a TTL, but will never expire", |step| {
-            step.is_written() && step.was_leased && step.lease == 0
-        });
-        self.warn("had a deletionTimestamp, so other objects may have been gone by then. Without --at, the state before the deletion returns", |step| {
-            step.is_written() && step.was_terminating
-        });
+    /// The steps to write, in their order.
+    pub fn writes(&self) -> Vec<&Step> {
+        let mut steps = Vec::from_iter(self.steps.iter().filter(|step| step.is_written()));
+        steps.sort_by_key(|step| step.order);
+        steps
     }
 
-    fn warn(&self, text: &str, applies: impl Fn(&Step) -> bool) {
-        let names: Vec<String> = self.steps.iter().filter(|step| applies(step)).map(Step::name).collect();
-        if !names.is_empty() {
-            eprintln(&format!("warning: {} {text}: {}", keys(names.len()), list_names(names.iter())));
-        }
+    fn nothing_found(&self, at: &str) -> HistoryFailure {
+        let request = &self.request;
+        let (name, api) = (request.history_key().name(), request.api);
+        let missing = match &request.options.namespace {
+            _ if request.since.is_some() => format!("no selected key of API {api} was deleted in this range"),
+            Some(namespace) => format!("{name} had no objects of the namespace {namespace} at {at}"),
+            None if request.is_prefix => format!("API {api} had no keys with the prefix {name} at {at}"),
+            None => format!("API {api} had no key {name} at {at}"),
+        };
+        let hint = if api == "2" { ". For keys of API 3, set ETCDCTL_API=3" } else { "" };
+        HistoryFailure::Plain(format!("{missing}: `ringctl log` shows when keys existed{hint}"))
     }
 }
 
-fn may_be_object(step: &Step) -> bool {
-    step.object.is_some() || step.value.as_ref().is_some_and(|value| value.starts_with(b"k8s"))
-}
-
-fn options(key: &HistoryKey<'_>, flags: &FlagValues) -> Result<PlanOptions, HistoryFailure> {
-    let plain = HistoryFailure::Plain;
-    for (option, needed) in [("show-secrets", "yaml"), ("show-managed-fields", "patch")] {
-        if flags.is_set(option) && !flags.is_set(needed) {
-            return Err(plain(format!("--{option} needs --{needed}")));
-        }
-    }
-
-    // An unset variable of a script must not select another moment.
-    let namespace = flags.given("namespace");
-    if flags.given("at").map_or(flags.is_set("prefix") && namespace.is_none(), str::is_empty) {
-        return Err(plain(format!("--at is missing: {MOMENT}")));
-    }
-
-    let excluded = flags.list("exclude").iter().map(|prefix| {
-        let prefix = filters::excluded_prefix(prefix).map_err(|why| plain(format!("--exclude: {why}")))?;
-        Ok(if key.api == "2" { clean_path(prefix.as_bytes()) } else { prefix.into() })
-    });
-    Ok(PlanOptions {
-        namespace: namespace.map(filters::namespace).transpose().map_err(|why| plain(format!("--namespace: {why}")))?,
-        excluded: excluded.collect::<Result<_, HistoryFailure>>()?,
-        only_deleted: flags.is_set("deleted"),
-        undoes_deletion: !flags.has("at"),
-        // The manifests are made from the whole earlier objects.
-        is_exact: flags.is_set("exact") || flags.is_set("yaml"),
-        has_diffs: flags.is_set("patch"),
-        ..PlanOptions::default()
-    })
-}
-
-/// The moment before the last deletion of the key or the Namespace began.
-fn before_last_deletion(source: &mut Source<'_>, request: &PlanRequest<'_>) -> Result<String, HistoryFailure> {
-    let namespace = request.options.namespace.as_ref().map(|name| format!("/registry/namespaces/{name}"));
-    let key = HistoryKey { api: request.key.api, key: namespace.as_ref().map_or(request.key.key, String::as_bytes) };
-    let name = key.name();
-
-    let Some(change) = source.last_deletion(&key)? else {
-        let why =
-            format!("--at is missing, and the history has no deletion of {name} to undo. Give a moment: {MOMENT}");
-        return Err(HistoryFailure::Plain(why));
-    };
-    let format = bytes(&change, "prevValue").map(|value| ringd_values::decode(key.key, &value, Secrets::Hidden).format);
-    if namespace.is_some() && format == Some(Format::Encrypted) {
-        return Err(HistoryFailure::Plain(format!(
-            "--at is missing: {name} was encrypted, so the beginning of its deletion can't be seen. Give a moment before its \
-             last changes, which `ringctl log {name}` shows"
-        )));
-    }
-
-    let before = |name: &str| change[name].as_u64().unwrap_or(0).saturating_sub(1);
-    Ok(if key.api == "2" { before("index").to_string() } else { format!("rev:{}", before("revision")) })
-}
-
-fn nothing_found(request: &PlanRequest<'_>, at: &str) -> HistoryFailure {
-    let (name, api) = (request.key.name(), request.key.api);
-    let missing = match &request.options.namespace {
-        Some(namespace) => format!("{name} had no objects of the namespace {namespace}"),
-        None if request.is_prefix => format!("API {api} had no keys with the prefix {name}"),
-        None => format!("API {api} had no key {name}"),
-    };
-    let hint = if api == "2" { ". For keys of API 3, set ETCDCTL_API=3" } else { "" };
-    HistoryFailure::Plain(format!("{missing} at {at}: `ringctl log` shows when keys existed{hint}"))
+fn is_object(step: &Step) -> bool {
+    step.reason.is_some() || step.value.as_ref().is_some_and(|value| Object::read(&step.key, value).is_some())
 }

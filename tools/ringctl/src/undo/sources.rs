@@ -13,12 +13,14 @@ use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
 use serde_json::Value;
 
-use super::plan::PlanRequest;
+use super::PlanRequest;
 use crate::age;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::eprintln;
 
 const ALL_ENTRIES: RaftIndex = RaftIndex::new(u64::MAX - 1);
+/// The number of deletions in which the roots of a namespace are sought.
+const DELETIONS_MAX: usize = 100;
 
 /// The current keys, as a client reads them.
 pub trait Cluster: Present {
@@ -44,15 +46,16 @@ impl<'a> Source<'a> {
     /// The lines of a page, and its last line.
     pub(super) fn page(
         &mut self,
-        request: &PlanRequest<'_>,
-        at: &str,
+        request: &PlanRequest,
         next: Option<&str>,
     ) -> Result<(Vec<Value>, Value), HistoryFailure> {
-        let PlanRequest { key, is_prefix, options } = request;
+        let (key, PlanRequest { is_prefix, options, moment, since, until, .. }) = (&request.history_key(), request);
+        let first = since.as_ref().map_or(("at", moment), |since| ("since", since));
         match self {
             Self::Member(client) => {
                 let mut query = key.query();
-                query.extend([("undo", "true".into()), ("at", at.into())]);
+                query.extend([("undo", "true".into()), (first.0, first.1.clone().into())]);
+                query.extend(until.clone().map(|until| ("until", until.into())));
                 query.extend(next.map(|next| ("continue", next.into())));
                 query.extend(options.namespace.clone().map(|name| ("namespace", name.into())));
                 query.extend(options.excluded.iter().map(|prefix| ("exclude", prefix.clone())));
@@ -66,16 +69,23 @@ impl<'a> Source<'a> {
                     ("exact", options.is_exact),
                 ];
                 query.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (*name, "true".into())));
-                Ok(client.history("/history/at", &query)?)
+                let dependents = options.dependents_within.as_ref().map(|_| "dependents");
+                Ok(key_history::if_supported(dependents, &query, |query| client.history("/history/at", query))?)
             }
             Self::Archive(dirs, cluster) => {
-                let at = point::parse(at).map_err(|why| HistoryFailure::Plain(format!("--at: {why}")))?;
+                let at = point::parse(first.1).map_err(|why| HistoryFailure::Plain(format!("--{}: {why}", first.0)))?;
+                let until = until.as_deref().map(point::parse_end).transpose();
+                let until = until.map_err(|why| HistoryFailure::Plain(format!("--until: {why}")))?;
+
                 let page = is_prefix.then(|| PageQuery { limit: usize::MAX, after: next.and_then(KeyCursor::parse) });
-                let query = PastKeysQuery { key: key.key.to_vec(), apis: apis(key), at, page };
-                query.check_moment().map_err(HistoryFailure::Plain)?;
+                let mut query = PastKeysQuery { key: key.key.to_vec(), apis: apis(key), at, page };
+                let mut options = options.clone();
+                let checked =
+                    if since.is_some() { options.select_range(&mut query, at, until) } else { query.check_moment() };
+                checked.map_err(HistoryFailure::Plain)?;
 
                 let bounds = (HistoryStart::default(), ALL_ENTRIES);
-                let past = PastPage::read(dirs, bounds, &query, options, &always()).map_err(unreadable)?;
+                let past = PastPage::read(dirs, bounds, &query, &options, &always()).map_err(unreadable)?;
                 let (lines, end) = past.compare(*cluster, &always()).map_err(unreadable)?;
                 match cluster.failure() {
                     Some(error) => Err(error.into()),
@@ -86,27 +96,41 @@ impl<'a> Source<'a> {
     }
 
     /// The change with which the last deletion of a key began.
-    pub(super) fn last_deletion(&mut self, key: &HistoryKey<'_>) -> Result<Option<Value>, HistoryFailure> {
+    pub fn last_deletion(&mut self, key: &HistoryKey<'_>) -> Result<Option<Value>, HistoryFailure> {
+        Ok(self.deletions(key, None)?.pop())
+    }
+
+    /// The change with which the last deletion of a key began. With a suffix: those of the keys below it that end so, newest first.
+    pub(super) fn deletions(
+        &mut self,
+        key: &HistoryKey<'_>,
+        suffix: Option<&[u8]>,
+    ) -> Result<Vec<Value>, HistoryFailure> {
+        let limit = if suffix.is_some() { DELETIONS_MAX } else { 1 };
         match self {
             Self::Member(client) => {
                 let mut query = key.query();
                 query.push(("deletion-starts", "true".into()));
-                Ok(key_history::latest(client, &query, 1)?.0.pop())
+                if let Some(suffix) = suffix {
+                    query.extend([("prefix", "true".into()), ("suffix", suffix.into())]);
+                }
+                Ok(key_history::latest(client, &query, limit as u64)?.0)
             }
             Self::Archive(dirs, _) => {
-                let (apis, key) = (apis(key), key.key.to_vec());
+                let (apis, key, is_prefix) = (apis(key), key.key.to_vec(), suffix.is_some());
                 let (from, to, user, cursor, shows_clients) = Default::default();
-                let mut query =
-                    ChangeQuery { key, is_prefix: false, apis, from, to, user, limit: 1, cursor, shows_clients };
+                let mut query = ChangeQuery { key, is_prefix, apis, from, to, user, limit, cursor, shows_clients };
                 loop {
-                    let mut search = ChangeSearch::new(query.clone()).with_view(DeletionStarts::default());
+                    let view = DeletionStarts { suffix: suffix.unwrap_or_default().to_vec() };
+                    let mut search = ChangeSearch::new(query.clone()).with_view(view);
                     while !search.is_complete() {
                         read_section(dirs, ALL_ENTRIES, &mut [&mut search], &always()).map_err(unreadable)?;
                     }
 
-                    let found = search.take_lines().pop().and_then(|line| serde_json::from_slice(&line).ok());
+                    let found =
+                        Vec::from_iter(search.take_lines().iter().filter_map(|line| serde_json::from_slice(line).ok()));
                     query.cursor = search.next_page();
-                    if found.is_some() || query.cursor.is_none() {
+                    if !found.is_empty() || query.cursor.is_none() {
                         return Ok(found);
                     }
                 }
@@ -115,9 +139,11 @@ impl<'a> Source<'a> {
     }
 
     /// The error of `show` for a single key that isn't in a plan, which says if it was a directory.
-    pub(super) fn explain_missing_key(&mut self, request: &PlanRequest<'_>, at: &str) -> Option<HistoryFailure> {
+    pub(super) fn explain_missing_key(&mut self, request: &PlanRequest) -> Option<HistoryFailure> {
         match self {
-            Self::Member(client) if !request.is_prefix => key_history::past_value(client, request.key, at).err(),
+            Self::Member(client) if !request.is_prefix && request.since.is_none() => {
+                key_history::past_value(client, &request.history_key(), &request.moment).err()
+            }
             _ => None,
         }
     }

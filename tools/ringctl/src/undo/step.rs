@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::key_history::bytes;
 use crate::output::{print_diff, println};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Step {
     pub key: Vec<u8>,
     /// `None` for an empty directory of the v2 API.
@@ -18,6 +18,19 @@ pub struct Step {
     pub lease: i64,
     /// The rank of a Kubernetes object, and the revision or index of the key's creation.
     pub(super) order: (u64, u64),
+    /// Only Kubernetes objects have a family. Its members are written in one transaction.
+    pub family: Option<u64>,
+    pub(super) root: Option<String>,
+    /// The object exists, but is being deleted.
+    pub stops_deletion: bool,
+    /// Who may be deleting the object.
+    pub suspect: String,
+    /// For an encrypted object that exists, the revision of its creation.
+    pub current_created: Option<i64>,
+    /// The user should read the notes or the reason.
+    pub is_risk: bool,
+    /// The object is left out because it is live.
+    pub differs: bool,
     pub(super) was_leased: bool,
     pub(super) was_terminating: bool,
     /// The key is left out because it had a lease or a TTL.
@@ -39,7 +52,17 @@ impl Step {
 
     pub(super) fn new(line: &Value, skips_leased: bool) -> Option<Self> {
         let text = |name: &str| line[name].as_str().map(str::to_owned);
-        let step = Self { key: bytes(line, "key")?, object: text("object"), reason: text("reason"), ..Self::default() };
+        let step = Self {
+            key: bytes(line, "key")?,
+            object: text("object"),
+            reason: text("reason"),
+            root: text("root"),
+            is_risk: line["risk"] == true,
+            differs: line["differs"] == true,
+            diff: text("diff"),
+            short_diff: text("shortDiff"),
+            ..Self::default()
+        };
         if step.reason.is_some() {
             return Some(step);
         }
@@ -54,13 +77,15 @@ impl Step {
             is_skipped: skips_leased && line["leased"] == true,
             obstacle: text("obstacle"),
             notes: serde_json::from_value(line["notes"].clone()).unwrap_or_default(),
-            diff: text("diff"),
-            short_diff: text("shortDiff"),
+            family: line["family"].as_u64(),
+            stops_deletion: line["stopsDeletion"] == true,
+            suspect: text("suspect").unwrap_or_default(),
+            current_created: line["currentCreated"].as_i64(),
             ..step
         })
     }
 
-    pub(super) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         escape(&self.key, false)
     }
 
@@ -73,8 +98,28 @@ impl Step {
         }
     }
 
-    pub(super) const fn is_written(&self) -> bool {
+    pub const fn is_written(&self) -> bool {
         !self.is_skipped && self.reason.is_none() && self.obstacle.is_none()
+    }
+
+    pub fn is_kind(&self, kind: &str) -> bool {
+        self.object.as_ref().is_some_and(|object| object.split(' ').next() == Some(kind))
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.action() == "blocked"
+    }
+
+    pub const fn needs_attention(&self) -> bool {
+        self.is_risk || self.differs || self.root.is_some() && self.obstacle.is_some()
+    }
+
+    /// The name of the object, and all that the plan says about the key.
+    pub fn remarks(&self) -> String {
+        let leased = self.was_leased.then_some("had a lease or a TTL");
+        let notes = [self.object.as_deref(), leased, self.reason.as_deref(), self.obstacle.as_deref()];
+        let notes: Vec<&str> = notes.into_iter().flatten().chain(self.notes.iter().map(String::as_str)).collect();
+        terminal::escape(&notes.join("; "), Layout::OneLine).into_owned()
     }
 
     pub(super) fn print_json(&self) {
@@ -87,13 +132,7 @@ impl Step {
     }
 
     pub(super) fn print(&self, shows_managed_fields: bool) {
-        let leased = self.was_leased.then_some("had a lease or a TTL");
-        let notes = [self.object.as_deref(), leased, self.reason.as_deref(), self.obstacle.as_deref()];
-        let notes: Vec<&str> = notes.into_iter().flatten().chain(self.notes.iter().map(String::as_str)).collect();
-        let notes = notes.join("; ");
-        println(
-            format!("{:<7}  {}  {}", self.action(), self.name(), terminal::escape(&notes, Layout::OneLine)).trim_end(),
-        );
+        println(format!("{:<7}  {}  {}", self.action(), self.name(), self.remarks()).trim_end());
 
         if let Some(diff) = self.short_diff.as_ref().filter(|_| !shows_managed_fields).or(self.diff.as_ref()) {
             print_diff(diff);

@@ -33,11 +33,14 @@ fn is_json(call: &Invocation) -> Result<bool, V2Exit> {
 }
 
 /// The client, the path of the key, and whether the output is JSON.
-fn prepare(call: &Invocation) -> Result<(Client, Vec<u8>, bool), V2Exit> {
+fn prepare(call: &Invocation, is_key_optional: bool) -> Result<(Client, Vec<u8>, bool), V2Exit> {
     let is_json = is_json(call)?;
     let client = call.client()?;
-    let is_whole_feed = call.args.is_empty() && call.flags.is_set("feed");
-    Ok((client, if is_whole_feed { b"/".to_vec() } else { clean_path(call.key()?.as_ref()) }, is_json))
+    Ok((
+        client,
+        if call.args.is_empty() && is_key_optional { b"/".to_vec() } else { clean_path(call.key()?.as_ref()) },
+        is_json,
+    ))
 }
 
 pub fn log(call: &Invocation) -> V2Result {
@@ -46,7 +49,7 @@ pub fn log(call: &Invocation) -> V2Result {
         return Err(output::usage_error("--namespace needs API 3: set ETCDCTL_API=3"));
     }
 
-    let (mut client, key, is_json) = prepare(call)?;
+    let (mut client, key, is_json) = prepare(call, call.flags.is_set("feed"))?;
     let key = HistoryKey { api: "2", key: &key };
     if call.flags.is_set("follow") {
         call.exit_on_interrupt()?;
@@ -55,13 +58,13 @@ pub fn log(call: &Invocation) -> V2Result {
 }
 
 pub fn show(call: &Invocation) -> V2Result {
-    let (mut client, key, is_json) = prepare(call)?;
+    let (mut client, key, is_json) = prepare(call, false)?;
     let key = HistoryKey { api: "2", key: &key };
     key_history::show(&mut client, &key, &call.flags, is_json).map_err(|failure| exit(&failure))
 }
 
 pub fn restore(call: &Invocation) -> V2Result {
-    let (mut client, path, is_json) = prepare(call)?;
+    let (mut client, path, is_json) = prepare(call, undo::is_key_optional(&call.flags))?;
     let key = HistoryKey { api: "2", key: &path };
 
     // Other commands ignore further arguments, but here one may be a misspelled `--dry-run` or `--at`, or `--yaml`.
@@ -81,7 +84,7 @@ pub fn restore(call: &Invocation) -> V2Result {
         None => Ok(Source::Member(&mut client)),
     };
     let plan = source.and_then(|source| Plan::read(source, &key, &call.flags)).map_err(|failure| exit(&failure))?;
-    restore_with_preview(call, &mut client, plan, is_json)
+    restore_with_preview(call, &mut client, &plan, is_json)
 }
 
 fn restore_at_once(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>) -> V2Result {
@@ -97,7 +100,7 @@ fn restore_at_once(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>)
     let seen = Step::unchanged(key.key, node.value.into(), node.modified_index, 0);
 
     let plan = Plan::read(Source::Member(client), key, &call.flags).map_err(|failure| exit(&failure))?;
-    let step = undo::single_step(plan, key, seen).map_err(|why| failed(&why))?;
+    let step = undo::single_step(&plan, key, seen).map_err(|why| failed(&why))?;
     match set(client, &step) {
         Ok(response) => print_response(&response, call.format()),
         Err(ClientError::Api(error)) if CONFLICTS.contains(&error.error_code) => {
@@ -109,10 +112,10 @@ fn restore_at_once(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>)
     Ok(())
 }
 
-fn restore_with_preview(call: &Invocation, client: &mut Client, plan: Plan, is_json: bool) -> V2Result {
+fn restore_with_preview(call: &Invocation, client: &mut Client, plan: &Plan, is_json: bool) -> V2Result {
     let prepared = undo::prepare(plan, &call.flags, is_json).map_err(|failure| exit(&failure))?;
-    let Some((steps, mut report)) = prepared else { return Ok(()) };
-    for step in &steps {
+    let Some(mut report) = prepared else { return Ok(()) };
+    for step in plan.writes() {
         report.record(step, write_step(client, step)).map_err(|error| output::call_error(&error, V2Exit::Server))?;
     }
     report.finish().map_err(|why| {

@@ -171,14 +171,9 @@ pub const COMMANDS: &[CommandSpec] = &[
         DECODE,
         SHOW_SECRETS,
     ]),
-    command(
-        "restore",
-        "Sets a key, a prefix or a Kubernetes namespace to an earlier state",
-        "<key>",
-        Blocking(history::restore),
-    )
-    .with_flags(undo::V2_FLAGS)
-    .with_description(undo::DESCRIPTION),
+    command("restore", "Undoes deletions, or sets keys to an earlier state", "<key>", Blocking(history::restore))
+        .with_flags(undo::V2_FLAGS)
+        .with_description(undo::DESCRIPTION),
     command(
         "erase-history",
         "Erases the history of all keys up to a moment, on all members",

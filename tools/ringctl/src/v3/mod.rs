@@ -26,6 +26,7 @@ mod rpc;
 mod snapshot;
 pub mod table;
 mod txn;
+mod undo;
 mod users;
 mod watch;
 

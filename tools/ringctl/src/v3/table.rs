@@ -303,14 +303,9 @@ pub const COMMANDS: &[CommandSpec] = &[
         DECODE,
         SHOW_SECRETS,
     ]),
-    command(
-        "restore",
-        "Sets a key, a prefix or a Kubernetes namespace to an earlier state",
-        "<key>",
-        run!(history::restore),
-    )
-    .with_flags(undo::V3_FLAGS)
-    .with_description(undo::DESCRIPTION),
+    command("restore", "Undoes deletions, or sets keys to an earlier state", "<key>", run!(super::undo::restore))
+        .with_flags(undo::V3_FLAGS)
+        .with_description(undo::DESCRIPTION),
     command("erase-history", "Erases the history of all keys up to a moment, on all members", "", run!(history::erase))
         .with_flags(erase_history::FLAGS)
         .with_description(erase_history::DESCRIPTION),
