@@ -4,7 +4,7 @@ use ringd_values::objects::{Object, belongs_to, may_belong_to};
 use ringd_values::{Secrets, decode, field_manager, intent, is_routine_key, summary};
 use serde_json::{Map, Value};
 
-use crate::history::change::{ApiVersion, LoggedChange};
+use crate::history::change::{ApiVersion, LoggedChange, RESTORED};
 use crate::history::diffs::put_diffs;
 use crate::history::search::ChangeView;
 use crate::history::undo::DeletionStarts;
@@ -55,6 +55,7 @@ impl ChangeView for HistoryView {
 
         let is_routine = || {
             !change.has_damaged_value()
+                && !change.details.contains_key(RESTORED)
                 && !change.is_dir
                 && intent(&change.key, change.before.as_deref(), change.value).is_routine
         };
@@ -65,8 +66,10 @@ impl ChangeView for HistoryView {
 
     fn describe(&self, change: &LoggedChange<'_>, line: &mut Map<String, Value>) {
         let (before, after) = (change.before.as_deref(), change.value);
+        let is_restored = change.details.contains_key(RESTORED);
         if self.has_intents {
-            line.insert("intent".to_owned(), intent_of(change).into());
+            let text = if is_restored { intent_of_restore(change, line) } else { intent_of(change) };
+            line.insert("intent".to_owned(), text.into());
         }
         let Some(last) = after.or(before) else { return };
         let mut put = |name: &str, text: Option<String>| line.extend(text.map(|text| (name.to_owned(), text.into())));
@@ -74,7 +77,7 @@ impl ChangeView for HistoryView {
         // A comparison with a damaged value would look like a creation or a deletion.
         let is_whole = !change.has_damaged_value();
         put("object", summary(last));
-        put("manager", after.filter(|_| is_whole).and_then(|after| field_manager(before, after)));
+        put("manager", after.filter(|_| is_whole && !is_restored).and_then(|after| field_manager(before, after)));
         if let Some(Object { key, .. }) = Object::read(&change.key, last).filter(|_| change.api == Some(ApiVersion::V3))
         {
             put("root", Some(key.root.to_owned()));
@@ -93,6 +96,19 @@ impl ChangeView for HistoryView {
             line.retain(|name, _| !VALUE_FIELDS.contains(&name.as_str()));
             line.insert("secretsHidden".to_owned(), true.into());
         }
+    }
+}
+
+/// `line` has the program only if the client may see it.
+fn intent_of_restore(change: &LoggedChange<'_>, line: &Map<String, Value>) -> String {
+    let author = match line.get("program").and_then(Value::as_str) {
+        Some(program) if program.starts_with("ringctl/") => " by ringctl",
+        Some(_) => " in the console",
+        None => "",
+    };
+    match change.before {
+        Some(_) => format!("restored{author}: {}", intent_of(change)),
+        None => format!("restored{author}"),
     }
 }
 

@@ -17,6 +17,7 @@ use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3::{Op, Txn, Write};
 use ringd_storage::payload::v3_auth::Change as AuthChange;
 use ringd_storage::payload::{KeyWrite, WriteMethod};
+use ringd_values::objects::Object;
 use serde_json::{Map, Value, json};
 
 use super::describe;
@@ -25,6 +26,9 @@ use super::text::instant;
 
 /// The fields that stand for a damaged new and previous value.
 const DAMAGE_MARKS: [&str; 2] = ["valueDamaged", "prevValueDamaged"];
+/// The field with which a search marks a [restore](LoggedChange::is_restore).
+#[doc(hidden)]
+pub const RESTORED: &str = "restored";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ApiVersion {
@@ -111,6 +115,16 @@ impl<'s> LoggedChange<'s> {
     #[must_use]
     pub fn has_damaged_value(&self) -> bool {
         DAMAGE_MARKS.iter().any(|mark| self.details.contains_key(*mark))
+    }
+
+    /// Whether ringctl or the console has written an object that a kube-apiserver had stored. Its field managers had no part in that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_restore(&self, context: &EntryContext<'_>) -> bool {
+        let object = || Object::read(&self.key, self.value.filter(|value| Some(*value) != self.before.as_deref())?);
+        self.api == Some(ApiVersion::V3)
+            && ["ringctl/", "Mozilla/"].iter().any(|name| context.client.program.starts_with(name))
+            && object().is_some_and(|object| object.is_opaque() || object.has_uid())
     }
 
     /// All fields as a JSON object.

@@ -35,16 +35,18 @@ struct Values {
     removes: bool,
     /// False for refused requests, and if a value is damaged, which would look like a missing key.
     is_comparable: bool,
+    is_restore: bool,
 }
 
 impl Values {
-    fn of(change: &LoggedChange<'_>) -> Option<Self> {
+    fn of(change: &LoggedChange<'_>, cause: &EntryContext<'_>) -> Option<Self> {
         (change.before.is_some() || change.value.is_some()).then(|| Self {
             key: change.key.to_vec(),
             before: change.before.as_deref().map(<[u8]>::to_vec),
             after: change.value.map(<[u8]>::to_vec),
             removes: change.removes,
             is_comparable: change.refused.is_none() && !change.has_damaged_value(),
+            is_restore: change.is_restore(cause),
         })
     }
 
@@ -53,7 +55,7 @@ impl Values {
     }
 
     fn manager(&self) -> Option<String> {
-        ringd_values::field_manager(self.before.as_deref(), self.after.as_deref()?)
+        ringd_values::field_manager(self.before.as_deref(), self.after.as_deref().filter(|_| !self.is_restore)?)
     }
 
     /// The text that replaces the values in the line, if one of them is a Kubernetes object.
@@ -92,7 +94,7 @@ impl ChangePrinter {
     pub fn prepare(&self, change: &LoggedChange<'_>, cause: &EntryContext<'_>, members: &Membership) -> PendingChange {
         let line =
             if self.json { Line::Json(change.object(cause, members)) } else { self.line(change, cause, members) };
-        PendingChange { line, values: if self.json || self.decodes { Values::of(change) } else { None } }
+        PendingChange { line, values: if self.json || self.decodes { Values::of(change, cause) } else { None } }
     }
 
     pub fn print(&mut self, change: PendingChange, out: &mut Out) -> io::Result<()> {
