@@ -108,6 +108,7 @@ fn set_in_view(view: &mut HistoryView, name: &str, value: &[u8]) -> Result<bool,
             view.omits_routine = parse_flag(name, value)?;
             view.has_intents = view.omits_routine;
         }
+        "fold" => view.folds_accidents = parse_flag(name, value)?,
         "suffix" => view.suffix = value.to_vec(),
         "diff" => view.has_diff = parse_flag(name, value)?,
         "secrets" => view.secrets = if parse_flag(name, value)? { Secrets::Shown } else { Secrets::Hidden },
@@ -201,6 +202,13 @@ pub(crate) fn parse_with_view(
         }
     }
 
+    // The range of an accident must not span deletions that the search doesn't see.
+    let is_partial = |view: &HistoryView| {
+        !view.omits_routine || view.only_removals || parameters.user.is_some() || parameters.follow
+    };
+    if view.as_ref().is_some_and(|view| view.folds_accidents && is_partial(view)) {
+        return Err("fold needs feed=true, and can't be used with deleted, user or follow".to_owned());
+    }
     if let Some(view) = &mut view {
         view.prefix = parameters.key.clone().unwrap_or_default();
     }

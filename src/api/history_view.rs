@@ -12,7 +12,7 @@ use crate::history::undo::DeletionStarts;
 /// The fields with stored bytes of values.
 const VALUE_FIELDS: [&str; 4] = ["value", "valueBase64", "prevValue", "prevValueBase64"];
 
-/// The parameters `deleted`, `deletion-starts`, `exclude`, `suffix`, `namespace`, `feed`, `diff` and `secrets`.
+/// The parameters `deleted`, `deletion-starts`, `exclude`, `suffix`, `namespace`, `feed`, `fold`, `diff` and `secrets`.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryView {
     pub only_removals: bool,
@@ -26,6 +26,7 @@ pub struct HistoryView {
     pub has_intents: bool,
     /// Routine changes are left out.
     pub omits_routine: bool,
+    pub folds_accidents: bool,
     pub has_diff: bool,
     pub secrets: Secrets,
 }
@@ -45,6 +46,10 @@ impl ChangeView for HistoryView {
 
     fn namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
+    }
+
+    fn folds_accidents(&self) -> bool {
+        self.folds_accidents
     }
 
     fn keeps(&self, change: &LoggedChange<'_>) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! A search reads only blocks of the change index. Where the stored index lacks something, a replay makes the blocks first.
 
+mod accidents;
 mod beginning;
 mod compat;
 mod follower;
@@ -21,9 +22,10 @@ pub use lines::ChangeView;
 pub use section::read_section;
 
 use super::change::{ApiVersion, put_base64, put_text};
-use super::index::Gap;
+use super::index::{Gap, LoadedChange};
 use super::text::instant;
 use crate::history::replay::{HistoryStart, LogHistory, PointInTime};
+use accidents::Accidents;
 use lines::ChangeLines;
 
 /// Lines contain only the first bytes of longer values.
@@ -128,6 +130,8 @@ pub struct ChangeSearch {
     cursor: Option<ChangeCursor>,
     /// The lines that weren't taken yet, the newest one first.
     found: Vec<Vec<u8>>,
+    /// Holds the lines until the response is complete, if the view folds them.
+    accidents: Option<Accidents>,
     /// The number and the size of the changes that may still be returned.
     changes_left: usize,
     bytes_left: usize,
@@ -149,6 +153,7 @@ impl ChangeSearch {
             progress: if query.limit == 0 { Progress::Full } else { Progress::Searching },
             cursor: query.cursor,
             found: Vec::new(),
+            accidents: None,
             changes_left: query.limit,
             bytes_left: RESPONSE_BYTES_MAX,
             dropped: 0,
@@ -163,6 +168,7 @@ impl ChangeSearch {
     /// Adds filters and fields.
     #[must_use]
     pub fn with_view(mut self, view: impl ChangeView + 'static) -> Self {
+        self.accidents = view.folds_accidents().then(Accidents::default);
         self.lines.view = Some(Box::new(view));
         self
     }
@@ -186,8 +192,9 @@ impl ChangeSearch {
         !matches!(self.progress, Progress::Searching)
     }
 
-    const fn is_full(&self) -> bool {
-        self.changes_left == 0 || self.bytes_left == 0 || self.dropped >= DROPPED_MAX
+    fn is_full(&self) -> bool {
+        let is_amid_accident = self.accidents.as_ref().is_some_and(Accidents::may_continue);
+        self.changes_left == 0 && !is_amid_accident || self.bytes_left == 0 || self.dropped >= DROPPED_MAX
     }
 
     /// The state before the first change that may be shown.
@@ -205,10 +212,20 @@ impl ChangeSearch {
         self.cursor = Some(self.cursor.map_or(at, |cursor| cursor.min(at)));
     }
 
-    fn add_line(&mut self, at: ChangeCursor, line: Vec<u8>) {
-        self.changes_left -= 1;
-        self.bytes_left = self.bytes_left.saturating_sub(line.len());
-        self.found.push(line);
+    fn add(&mut self, at: ChangeCursor, loaded: &LoadedChange) {
+        let line = self.lines.kept_line(loaded);
+        let (mut is_counted, bytes) = (line.is_some(), line.as_ref().map_or(0, Vec::len));
+        match &mut self.accidents {
+            Some(accidents) => is_counted &= accidents.add(loaded, line),
+            None => self.found.extend(line),
+        }
+
+        if is_counted {
+            self.changes_left = self.changes_left.saturating_sub(1);
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        } else {
+            self.dropped += 1;
+        }
         self.continue_before(at);
     }
 
@@ -240,6 +257,8 @@ impl ChangeSearch {
 
     /// Returns the changes that were found since the last call, with the newest one first.
     pub fn take_lines(&mut self) -> Vec<Vec<u8>> {
+        let is_complete = self.is_complete();
+        self.found.extend(self.accidents.take_if(|_| is_complete).map(Accidents::into_lines).unwrap_or_default());
         std::mem::take(&mut self.found)
     }
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::decode::ValueDecoder;
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
-use crate::output::{eprintln, print, print_bytes, print_diff};
+use crate::output::{eprintln, print, print_bytes, print_diff, shell_word};
 use crate::terminal::stderr_is_terminal;
 use crate::{moment, other_api};
 
@@ -140,6 +140,9 @@ struct ChangePrinter {
     /// Whether Kubernetes objects appear with their names and field managers.
     decodes: bool,
     is_feed: bool,
+    /// The key of the feed, and its other filters, as arguments of `restore`.
+    undo_key: Option<String>,
+    undo_filters: String,
     shows_managed_fields: bool,
     /// Whether a printed diff has omitted data of a Secret.
     has_hidden: bool,
@@ -165,7 +168,11 @@ impl ChangePrinter {
                 text += &format!("-- {date} --\n");
                 date.clone_into(&mut self.day);
             }
-            text += &if self.is_feed { feed_line(change) } else { line(change, self.has_key, self.decodes) };
+            text += &if self.is_feed {
+                feed_line(change, &self.undo_command(change).unwrap_or_default())
+            } else {
+                line(change, self.has_key, self.decodes)
+            };
             let short = change["shortDiff"].as_str().filter(|_| !self.shows_managed_fields);
             if let Some(diff) = short.or(change["diff"].as_str()) {
                 print(&std::mem::take(&mut text));
@@ -177,6 +184,20 @@ impl ChangePrinter {
         if self.has_hidden && !had_hidden {
             eprintln(&format!("note: {SECRETS_NOTE}"));
         }
+    }
+
+    /// The command has the filters of the feed, because the range may have deletions that they hide.
+    fn undo_command(&self, change: &Value) -> Option<String> {
+        let has_content =
+            change["dir"] == true || change["object"].as_str().is_some_and(|name| name.starts_with("Namespace "));
+        let accident = Some(&change["accident"]).filter(|accident| accident["count"] != 1 || has_content)?;
+        let (since, until) = (accident["since"].as_str()?, accident["until"].as_str()?);
+        let key = self.undo_key.clone().or_else(|| Some(format!(" {}", shell_word(other_root(change)?.as_bytes()))));
+        Some(format!(
+            "  undo: ringctl restore --since {since} --until {until}{}{}",
+            self.undo_filters,
+            key.unwrap_or_default()
+        ))
     }
 
     /// Prints the changes after the last printed one. `changes` begins with all changes that have its raft index.
@@ -303,6 +324,7 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         ));
     }
 
+    let filters = query.iter().filter(|(name, _)| matches!(*name, "namespace" | "exclude"));
     let (is_feed, shows_managed_fields) = (flags.is_set("feed"), flags.is_set("show-managed-fields"));
     let decodes = is_feed || flags.is_set("decode") || flags.is_set("patch") || flags.has("namespace");
     let mut printer = ChangePrinter {
@@ -310,6 +332,9 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         has_key: is_prefix,
         decodes,
         is_feed,
+        undo_key: (!key.key.is_empty() && (key.api, key.key) != ("2", b"/"))
+            .then(|| format!("{} {}", if is_prefix { " --prefix" } else { "" }, shell_word(key.key))),
+        undo_filters: filters.map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect(),
         shows_managed_fields,
         ..ChangePrinter::default()
     };
@@ -320,7 +345,13 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         return follow(client, query, wanted, &mut printer);
     }
 
-    let (changes, last) = latest(client, &query, wanted)?;
+    let folds = is_feed && !is_json && !flags.has("by") && !flags.is_set("deleted") && !flags.is_set("patch");
+    let (mut changes, mut last) = if_supported(folds.then_some("fold"), &query, |query| latest(client, query, wanted))?;
+    if changes.len() as u64 > wanted {
+        changes.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
+        // The notes then mention older changes.
+        last["next"] = "".into();
+    }
     printer.print(changes.iter().rev());
     for note in notes(&last) {
         if is_json { eprintln(&format!("note: {note}")) } else { print(&format!("note: {note}\n")) }
@@ -418,7 +449,7 @@ fn other_root(change: &Value) -> Option<&str> {
 }
 
 /// As in `07:20:51 Deployment shop/web kubectl-set image 1.4 → 1.5  (rev:397)`.
-fn feed_line(change: &Value) -> String {
+fn feed_line(change: &Value, undo: &str) -> String {
     let text = |name: &str| Some(terminal::escape(change[name].as_str()?, Layout::OneLine).into_owned());
     let time = change["time"].as_str().and_then(|time| time.get(11..19)).map(str::to_owned);
     let key = bytes(change, "key").map(|key| escape(&key, false));
@@ -427,7 +458,7 @@ fn feed_line(change: &Value) -> String {
     // The user of all objects is the kube-apiserver.
     let author = text(if change["object"].is_string() { "manager" } else { "user" });
     let words: Vec<String> = [time, text("object").or(key), author, text("intent")].into_iter().flatten().collect();
-    format!("{}\n", item(&format!("{}  ({}){root}", words.join(" "), number(change))))
+    format!("{}\n", item(&format!("{}  ({}){root}{undo}", words.join(" "), number(change))))
 }
 
 fn line(change: &Value, has_key: bool, decodes: bool) -> String {

@@ -99,11 +99,8 @@ impl ChangeSearch {
             } else if self.is_full() {
                 self.progress = Progress::Full;
                 break;
-            } else if let Some(line) = self.lines.load_line(reader, &change)? {
-                self.add_line(at, line);
             } else {
-                self.dropped += 1;
-                self.continue_before(at);
+                self.add(at, &reader.load(&change).ok_or(IndexStop::NeedsReplay)?);
             }
 
             if !may_continue() {

@@ -29,6 +29,12 @@ pub trait ChangeView: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwi
         true
     }
 
+    /// Whether a deletion and its consequences share a line.
+    #[doc(hidden)]
+    fn folds_accidents(&self) -> bool {
+        false
+    }
+
     /// The Kubernetes namespace, if [`ChangeView::selects`] accepts only its keys. A search then skips most blocks.
     #[doc(hidden)]
     fn namespace(&self) -> Option<&str> {
