@@ -41,7 +41,11 @@ pub fn is_only_for_v3(apis: &'static Apis, args: &[Arg], parsed: &Result<Request
     let is_known_in_v3 = !line.path.is_empty() && matches!(in_v3, Ok(()) | Err(LineError::Value(_)));
     match parsed {
         Ok(Request::Run(_, call)) => is_known_in_v3 && has_foreign_option(args, call, line.path.len() > 1),
-        Ok(Request::Print(_)) => false,
+        // Only this help has the options for Kubernetes, which work without the variable.
+        Ok(Request::Print(_)) => {
+            let mut names = args.iter().map(|arg| &**arg).skip_while(|arg| *arg == "help");
+            in_v3.is_ok() && matches!(names.next(), Some("log" | "restore"))
+        }
         // The v3 API accepts abbreviated commands. Only complete names select it, because a misspelled command of the v2 API
         // could be an abbreviation of another command.
         Err(v2::LineError::Command(name)) => line.path.iter().any(|command| command.name == name),
