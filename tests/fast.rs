@@ -128,6 +128,7 @@ pub mod tools {
     mod errors;
     mod history_retention;
     mod key_history;
+    mod kubernetes_accidents;
     mod kubernetes_undo;
     mod ledger;
     mod old_data;

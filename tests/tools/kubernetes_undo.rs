@@ -7,7 +7,8 @@ use ringd_testkit::v3::delete_request;
 use serde_json::json;
 
 use super::archiving::archiving;
-use super::common::{RINGWAL, ToolTest, all_text, history, ringctl, ringctl_with};
+use super::common::{RINGWAL, ToolTest, all_text, history};
+use super::undo::{Api, assert_has, assert_lacks};
 
 const CLAIM: &str = "/registry/persistentvolumeclaims/shop/data";
 const DATABASE: &str = "/registry/shop.example/databases/shop/orders";
@@ -67,14 +68,11 @@ impl Shop {
     }
 
     fn run(&self, line: &str) -> String {
-        ringctl_with(&self.test.instance, "3", &line.split(' ').collect::<Vec<_>>())
+        Api(&self.test.instance, "3").run(line)
     }
 
     fn fail(&self, line: &str) -> String {
-        let line = format!("--endpoints {} {line}", self.test.instance.client_url());
-        let output = ringctl("3", &line.split(' ').collect::<Vec<_>>());
-        assert!(!output.status.success(), "{line}: {output:?}");
-        all_text(&output)
+        Api(&self.test.instance, "3").fail(line)
     }
 }
 
@@ -91,18 +89,8 @@ fn encrypted(key: &str) -> Vec<u8> {
     [format!("k8s:enc:aescbc:v1:{key}:").as_bytes(), &[0xa5; 48]].concat()
 }
 
-#[track_caller]
-fn assert_has(output: &str, expected: &str) {
-    assert!(output.contains(expected), "{expected:?} is missing in:\n{output}");
-}
-
-#[track_caller]
-fn assert_lacks(output: &str, unwanted: &str) {
-    assert!(!output.contains(unwanted), "{unwanted:?} is in:\n{output}");
-}
-
 #[test]
-fn a_namespace_returns_with_what_people_have_declared() {
+fn a_namespace_returns_without_what_was_running() {
     let mut shop = Shop::at("changed");
     let declared = [NAMESPACE, SETTINGS, SECRET, SERVICE, CLAIM, WEB, JOB, DATABASE];
     let before = declared.map(|key| shop.get(key));
@@ -111,18 +99,18 @@ fn a_namespace_returns_with_what_people_have_declared() {
 
     assert_has(&shop.fail("restore --namespace shop"), "repeat the command with --yes");
     let output = shop.run("restore --namespace shop --yes");
-    for expected in ["ago), before the last deletion", "Deployment web creates it again", "Restored 9 keys."] {
+    for expected in ["ago), before the last deletion", " skipped. All other", "Restored 14 keys."] {
         assert_has(&output, expected);
     }
     assert_eq!(declared.map(|key| shop.get(key)), before);
 
     // What a controller needs is there before the objects that make it act.
     let restored = shop.run("get --prefix /registry/ --keys-only --sort-by CREATE");
-    let restored = Vec::from_iter(restored.split_whitespace().skip_while(|key| *key != NAMESPACE));
-    assert_eq!(
-        restored,
-        [NAMESPACE, CLAIM, SETTINGS, SECRET, SERVICE, WEB, JOB, DATABASE, "/registry/pods/shop/debug"]
-    );
+    let order = [NAMESPACE, CLAIM, SETTINGS, SECRET, SERVICE, WEB, JOB, DATABASE];
+    assert_eq!(Vec::from_iter(restored.split_whitespace().filter(|key| order.contains(key))), order);
+    ["/pods/shop/web", "/endpoints/", "/endpointslices/", "/events/shop/"]
+        .iter()
+        .for_each(|part| assert_lacks(&restored, part));
 
     let pod = shop.yaml("/registry/pods/shop/debug");
     assert_has(&pod, "phase: Pending");
@@ -216,7 +204,10 @@ fn objects_that_kubernetes_could_not_read_are_blocked() {
     shop.put(SECRET, encrypted("key1"));
     let at = shop.now();
     shop.put(SECRET, [encrypted("key1"), vec![1]].concat());
-    assert_has(&shop.fail(&format!("{restore_secret} --at {at}")), "it may be another object with this name");
+    assert_has(&shop.fail(&format!("{restore_secret} --at {at}")), "is a live Kubernetes object");
+    shop.delete(SECRET);
+    shop.put(SECRET, [encrypted("key1"), vec![2]].concat());
+    assert_has(&shop.fail(&restore_secret), "it may be another object with this name");
     shop.delete(SECRET);
     assert_has(&shop.run(&restore_secret), "encrypted with the key key1");
 
@@ -264,7 +255,14 @@ fn live_objects_are_not_rolled_back() {
     assert_has(&shop.run(&format!("restore {SECRET} --at {at} --yaml --show-secrets")), "password: aHVudGVyMg==");
 
     let output = shop.run(&format!("restore --namespace shop --at {at} -p --yes --exclude /registry/pods/"));
-    assert_has(&output, "Restored 0 keys.");
+    for expected in [
+        "Deployment shop/web; it exists, and differs",
+        "--yaml | kubectl apply -f -",
+        "+  currency: EUR",
+        "Restored 0 keys.",
+    ] {
+        assert_has(&output, expected);
+    }
     assert_has(&shop.fail(&format!("restore {WEB} --at {at}")), "--yaml");
     assert_eq!(live.map(|key| shop.get(key)), before);
 
@@ -324,9 +322,10 @@ fn an_archive_gives_the_same_plan() {
     };
     let from_archive = format!(" --data-dir {}", archive.display());
     assert_eq!(preview(&from_archive), preview(""));
+    assert_eq!(preview(&format!(" --since rev:9{from_archive}")), preview(" --since rev:9"));
 
     shop.run("erase-history --before now --yes");
-    assert_has(&shop.run(&format!("restore --namespace shop --yes{from_archive}")), "Restored 9 keys.");
+    assert_has(&shop.run(&format!("restore --namespace shop --yes{from_archive}")), "Restored 14 keys.");
     assert_eq!(shop.field(WEB, "image"), "shop:1.5");
 }
 
@@ -350,16 +349,34 @@ fn the_feed_has_a_line_for_each_change_of_intent() {
             "Deployment shop/web kubectl-label labels.team = checkout",
             "Pod shop/debug deleted",
             "Pod shop/debug kubectl-run created",
-            "Namespace shop deleted",
+            "Namespace shop deleted, 14 objects",
         ]
     );
-    assert!(lines[9..17].iter().all(|line| line.ends_with(" deleted")), "{feed}");
-    assert_eq!(lines[17..], ["/plain created old", "/plain old → new"]);
+    assert_eq!(lines[9..], ["/plain created old", "/plain old → new"]);
 
     // Pages and the filter for a namespace skip the same changes.
     let last = shop.run("log --feed --namespace shop -n 10");
     assert_eq!(last.lines().filter(|line| line.contains("(rev:")).count(), 10);
     assert_has(&last, lines[7]);
+    assert_has(&shop.run("log --feed --namespace shop -n 1"), lines[8]);
+    assert_has(&shop.run("log --feed --namespace shpo"), "the history has no changes in a namespace shpo");
+
+    // Programs get each change.
+    assert_has(&shop.run("log --feed --namespace shop -w json -n 9"), "Secret shop/db");
+}
+
+#[test]
+fn a_restore_is_not_credited_to_a_field_manager() {
+    let shop = Shop::at("installed");
+    shop.delete(SETTINGS);
+    shop.run(&format!("restore {SETTINGS}"));
+    assert_has(&shop.run("log --feed -n 1"), "ConfigMap shop/settings restored by ringctl  (rev:");
+
+    let mut ringwal = shop.test.command(&*RINGWAL, &["log"], &[]);
+    let log = all_text(
+        &ringwal.arg(&shop.test.instance.data_dir).args([SETTINGS, "--decode"]).output().expect("ringwal runs"),
+    );
+    assert_eq!(log.matches("kubectl").count(), 1, "{log}");
 }
 
 #[test]

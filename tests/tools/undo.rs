@@ -8,18 +8,30 @@ use super::archiving::{archiving, stop};
 use super::common::{RINGCTL, RINGWAL, ToolTest, all_text, history, ringctl, ringctl_with};
 
 /// ringctl for one API of a server.
-struct Api<'a>(&'a Instance, &'static str);
+pub struct Api<'a>(pub &'a Instance, pub &'static str);
 
 impl Api<'_> {
-    fn run(&self, line: &str) -> String {
-        ringctl_with(self.0, self.1, &line.split(' ').collect::<Vec<_>>())
+    /// Without controllers, a restore needn't wait.
+    fn words<'l>(&self, line: &'l str) -> Vec<&'l str> {
+        let waits = self.1 == "3" && line.contains("restore ") && !line.contains("--settle");
+        line.split(' ').chain(waits.then_some("--settle=0s")).collect()
     }
 
-    fn fail(&self, line: &str) -> String {
+    pub fn run(&self, line: &str) -> String {
+        ringctl_with(self.0, self.1, &self.words(line))
+    }
+
+    pub fn fail(&self, line: &str) -> String {
         let line = format!("--endpoints {} {line}", self.0.client_url());
-        let output = ringctl(self.1, &line.split(' ').collect::<Vec<_>>());
+        let output = ringctl(self.1, &self.words(&line));
         assert!(!output.status.success(), "{line}: {output:?}");
         all_text(&output)
+    }
+
+    /// The commands that the feed prints for accidents, the oldest one first.
+    pub fn undo_commands(&self, options: &str) -> Vec<String> {
+        let feed = self.run(&format!("log --feed{options}"));
+        feed.lines().filter_map(|line| Some(format!("{} --yes", line.split_once("undo: ringctl ")?.1))).collect()
     }
 
     fn put(&self, key: &str, value: &str) {
@@ -49,8 +61,13 @@ impl Api<'_> {
 }
 
 #[track_caller]
-fn assert_has(output: &str, expected: &str) {
+pub fn assert_has(output: &str, expected: &str) {
     assert!(output.contains(expected), "{expected:?} is missing in:\n{output}");
+}
+
+#[track_caller]
+pub fn assert_lacks(output: &str, unwanted: &str) {
+    assert!(!output.contains(unwanted), "{unwanted:?} is in:\n{output}");
 }
 
 #[test]
@@ -104,6 +121,53 @@ fn without_a_moment_the_last_deletion_is_undone() {
         assert_has(&api.fail("restore /a/k --at="), "--at is missing");
         assert_has(&api.run("restore /a/k"), "before the last deletion");
         assert_eq!(api.get("/a/k"), "last");
+    }
+}
+
+#[test]
+fn a_range_selects_deletions() {
+    let test = ToolTest::new();
+    for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
+        ["/before", "/after", "/live", "/again", "/a/changed", "/a/d/k"].iter().for_each(|key| api.put(key, "old"));
+        api.delete("/before");
+        api.delete("/again");
+        let since = api.now();
+        ["/live", "/again", "/a/changed", "/a/young"].iter().for_each(|key| api.put(key, "new"));
+        api.run(if api.1 == "2" { "rm -r /a" } else { "del --prefix /a/" });
+        let until = api.now();
+        api.put("/live", "newer");
+        api.delete("/after");
+
+        let restore = format!("restore --since {since} --until {until}");
+        assert_eq!(api.undo_commands("").pop(), Some(format!("restore --since {until} --until {until} --yes")));
+        assert_has(&api.fail(&restore), &format!("repeat the command with --since {since} --until {until} --yes"));
+        assert_has(&api.run(&format!("{restore} /a/d/ --dry-run")), "create   /a/d/k\nPreview");
+        assert_has(&api.run(&format!("{restore} /a/young --dry-run")), "1 to create");
+        assert_has(&api.run(&format!("{restore} --yes")), "Restored 3 keys.");
+        assert_eq!(
+            ["/a/changed", "/a/d/k", "/a/young", "/again", "/live"].map(|key| api.get(key)),
+            ["new", "old", "new", "new", "newer"]
+        );
+        assert_has(&api.run("restore --since 1h --dry-run"), "create   /after\ncreate   /before\nPreview");
+
+        for (options, error) in [
+            (format!("--since {until} --until {since}"), "until is before since"),
+            (format!("--since {since} --at {since}"), "exclude each other"),
+            (format!("--since {since} --until="), "--until is missing"),
+            (format!("--until {until}"), "--since is missing"),
+            (format!("--since {since} /live"), "was deleted in this range"),
+            (format!("--since {}", if api.1 == "2" { "rev:2" } else { "2" }), "only API"),
+        ] {
+            assert_has(&api.fail(&format!("restore --yes {options}")), error);
+        }
+    }
+}
+
+#[test]
+fn the_help_has_the_options_of_both_apis() {
+    for words in [["restore", "--help"], ["help", "restore"]] {
+        let output = std::process::Command::new(&*RINGCTL).env_clear().args(words).output().expect("ringctl runs");
+        assert_has(&all_text(&output), "--namespace");
     }
 }
 
