@@ -27,6 +27,7 @@ import {
 	visible
 } from './dom.js';
 import { copyAll, deleteAll, deleteKey, editor } from './edit.js';
+import { shortYaml } from './kubernetes.js';
 import { openRestore } from './restore.js';
 
 const PAGE = 200;
@@ -223,12 +224,23 @@ async function show(box, place, signal, secrets) {
 				write && isObject && !decoded.secretsHidden && button('Edit the bytes', edit),
 				write && found && button('Delete…', () => deleteKey(place, found), { class: 'danger' })
 			),
-			found && [contentOf(found.value, key, decoded, reveal), factsOf(api, found, signal)],
+			found && [shortContentOf(found.value, key, decoded, reveal), factsOf(api, found, signal)],
 			!write && readOnlyNote(api)
 		);
 	} catch (error) {
 		put(box, head, el('p.note', error.message));
 	}
+}
+
+function shortContentOf(value, key, decoded, reveal) {
+	const text = decoded.text && shortYaml(decoded.text);
+	const showAll = () => {
+		put(box, contentOf(value, key, decoded, reveal));
+		box.querySelector('pre').focus();
+	};
+	const all = text !== decoded.text && button('Show managedFields', showAll, { class: 'quiet' });
+	const box = el('div', contentOf(value, key, { ...decoded, text }, reveal), all);
+	return box;
 }
 
 function contentOf(value, key, decoded, reveal) {

@@ -72,6 +72,11 @@ fn objects_are_yaml_and_compared_whole(browser: &mut Browser, _: &mut Client, ur
     browser.open(&format!("{url}#/keys?api=3&key={WEB}"));
     browser.wait_for_text("kind: Deployment");
     assert_eq!(browser.evaluate("document.querySelector('.details .main').innerText"), "Earlier changes");
+    browser.wait_for_text("\n  name: web\n  namespace: shop\n");
+    assert_lacks(browser, &["managedFields:", "f:image", "last-applied", r#"{"apiVersion""#]);
+    browser.click("Show managedFields");
+    browser.wait_for_text("f:image");
+    browser.wait_for_text(r#"{"apiVersion""#);
     browser.click("Hex");
     browser.wait_for_text("6b 38 73 00");
 

@@ -49,12 +49,12 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 19] = [
+const FILES: [(&str, &str, &[u8]); 20] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/access.js", JAVASCRIPT, include_bytes!("../../../../ui/access.js")),
-    ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
     ("/ui/api.js", JAVASCRIPT, include_bytes!("../../../../ui/api.js")),
+    ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
     ("/ui/archive.js", JAVASCRIPT, include_bytes!("../../../../ui/archive.js")),
     ("/ui/cluster.js", JAVASCRIPT, include_bytes!("../../../../ui/cluster.js")),
     ("/ui/diff.js", JAVASCRIPT, include_bytes!("../../../../ui/diff.js")),
@@ -63,10 +63,11 @@ const FILES: [(&str, &str, &[u8]); 19] = [
     ("/ui/edit.js", JAVASCRIPT, include_bytes!("../../../../ui/edit.js")),
     ("/ui/events.js", JAVASCRIPT, include_bytes!("../../../../ui/events.js")),
     ("/ui/keys.js", JAVASCRIPT, include_bytes!("../../../../ui/keys.js")),
+    ("/ui/kubernetes.js", JAVASCRIPT, include_bytes!("../../../../ui/kubernetes.js")),
     ("/ui/leases.js", JAVASCRIPT, include_bytes!("../../../../ui/leases.js")),
     ("/ui/overview.js", JAVASCRIPT, include_bytes!("../../../../ui/overview.js")),
-    ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
     ("/ui/prefixes.js", JAVASCRIPT, include_bytes!("../../../../ui/prefixes.js")),
+    ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
     ("/ui/timeline.js", JAVASCRIPT, include_bytes!("../../../../ui/timeline.js")),
     ("/ui/users.js", JAVASCRIPT, include_bytes!("../../../../ui/users.js")),
 ];
