@@ -60,6 +60,9 @@ fn a_limited_user_is_led_to_the_permitted_keys(browser: &mut Browser, url: &str)
         ));
         browser.wait_for_text("You may read: /read/ /write/");
         assert_lacks(browser, &["denied"]);
+        browser.wait_for(
+            "getComputedStyle(document.querySelector('a[href*=\"/read/\"]')).textDecorationLine === 'underline'",
+        );
     }
 }
 
