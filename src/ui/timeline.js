@@ -100,6 +100,15 @@ const ownPrefixes = () => alternatives(3, key => link('timeline', { api: 3, key,
 function filters(parameters) {
 	const text = (name, label, placeholder) => field(label, { name, placeholder, value: plain(parameters[name] ?? '') });
 	const flag = (name, label) => el('label.flag', el('input', { type: 'checkbox', name, value: 1, checked: parameters[name] }), label);
+	const more = el(
+		'div.filters',
+		text('exclude', 'Without prefixes', 'e.g. /registry/leases/'),
+		text('from', 'From (UTC)', '2h or 17:48'),
+		text('to', 'To (UTC)', 'now'),
+		text('user', 'User', 'all'),
+		flag('deleted', ' only deletions'),
+		flag('all', ' also status updates, leases and events')
+	);
 	return el(
 		'form.filters.history',
 		{
@@ -110,14 +119,9 @@ function filters(parameters) {
 		},
 		text('key', 'Key', 'all keys'),
 		flag('prefix', ' and all below it'),
-		text('exclude', 'Without prefixes', 'e.g. /registry/leases/'),
 		text('namespace', 'Kubernetes namespace', 'all'),
-		text('from', 'From (UTC)', '2h or 17:48'),
-		text('to', 'To (UTC)', 'now'),
-		text('user', 'User', 'all'),
-		flag('deleted', ' only deletions'),
-		flag('all', ' also status updates, leases and events'),
-		el('button', 'Show')
+		el('button', 'Show'),
+		el('details', { open: [...more.querySelectorAll('input')].some(({ name }) => parameters[name]) }, el('summary', 'More filters'), more)
 	);
 }
 

@@ -170,11 +170,11 @@ impl Browser {
         self.call("Page.reload", json!({}));
     }
 
-    /// Clicks the last visible link or button with this text or title.
+    /// Clicks the last visible link, button or summary with this text or title.
     pub fn click(&mut self, text: &str) {
         let wanted = json!(text);
         let find = format!(
-            "[...document.querySelectorAll('a, button')].findLast((one) => one.checkVisibility() && !one.disabled && \
+            "[...document.querySelectorAll('a, button, summary')].findLast((one) => one.checkVisibility() && !one.disabled && \
              (one.innerText.trim() === {wanted} || one.title === {wanted}))"
         );
         // One step, because the page can replace the element at any time.

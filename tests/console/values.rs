@@ -95,6 +95,7 @@ fn objects_are_yaml_and_compared_whole(browser: &mut Browser, _: &mut Client, ur
 
     // A time that is shown can be entered, whatever the time zone of the browser is.
     let shown = browser.evaluate("document.querySelector('[role=status] span').innerText");
+    browser.click("More filters");
     browser.fill("input[name=from]", shown.as_str().expect("a time"));
     browser.click("Show");
     browser.wait_for("location.hash.includes('from=')");
@@ -123,6 +124,8 @@ fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str)
     put(client, "/registry/pods/other/web", b"1");
     browser.open(&format!("{url}#/timeline"));
     browser.wait_for_text("19 changes.");
+    assert_lacks(browser, &["Without prefixes"]);
+    browser.click("More filters");
 
     for (name, text, expected) in
         [("exclude", "/registry/deployments/ /registry/secrets/", "13 changes."), ("namespace", "shop", "10 changes.")]
@@ -130,6 +133,7 @@ fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str)
         browser.fill(&format!("input[name={name}]"), text);
         browser.click("Show");
         browser.wait_for_text(expected);
+        browser.wait_for_text("Without prefixes");
     }
     for (name, expected) in [("all", "status updated"), ("all", "10 changes."), ("deleted", "1 change.")] {
         browser.evaluate(&format!("document.querySelector('input[name={name}]').click()"));
