@@ -4,6 +4,7 @@ import { list, read, remove, removeBelow, sizes, write } from './api.js';
 import { diff } from './diff.js';
 import { button, count, dialog, el, field, go, link, plain, plural, put, shown, toBytes, toText } from './dom.js';
 import { folder, hexOf, parentOf } from './keys.js';
+import { rootsAround } from './kubernetes.js';
 
 /** Keys that are deleted or copied at the same time. */
 const PARALLEL = 6;
@@ -153,12 +154,23 @@ async function bulk({ path }, [title, action], content, prepare, submit) {
 	return box;
 }
 
+function kubernetesWarning(path, roots) {
+	const names = [shown(roots.slice(0, 3).join(', ')), roots.length > 3 && ', …'];
+	const clusters = roots.length > 1 ? `${count(roots.length)} whole Kubernetes clusters` : 'a whole Kubernetes cluster';
+	return el(
+		'p.warning',
+		el('b.problem', `This deletes ${roots[0].startsWith(path) ? clusters : 'objects of a Kubernetes cluster'} (`, names, ').'),
+		' It bypasses finalizers and admission checks, and controllers may then stop workloads and destroy volumes. Use kubectl instead.'
+	);
+}
+
 export function deleteAll(place) {
 	const { api, path } = place;
+	const warning = el('div', { role: 'alert' });
 	bulk(
 		place,
 		['Delete everything below this prefix?', 'Delete all'],
-		null,
+		warning,
 		async note => {
 			if (api === 2) {
 				const all = await collect(place, note);
@@ -167,6 +179,8 @@ export function deleteAll(place) {
 				return { files, directories: [{ key: path, dir: true }, ...all.filter(entry => entry.dir)] };
 			}
 			const { revision } = await list(api, path, { limit: 1 });
+			const roots = await rootsAround(path);
+			if (roots.length) put(warning, kubernetesWarning(path, roots));
 			const total = (await sizes(api, path)).reduce((sum, group) => sum + group.keys, 0);
 			note.textContent = `This deletes ${plural(total, 'key')}.`;
 			return { revision };
