@@ -75,9 +75,14 @@ const KIND = /^k8s\0\n[^]\n[^][\w./-]+\x12[^](\w+)|^\{"apiVersion":"[^"]+",.*?"k
 /** The start of a value. Those of Kubernetes are unreadable without decoding, and can be Secrets. */
 function preview(key, value) {
 	const kind = KIND.exec(value)?.slice(1).join('');
-	const name = key.replace(/^\/[^/]+\/(services\/|[^/]*\.[^/]*\/)?[^/]+\//, '');
-	if (kind || key.startsWith('/registry/secrets/') || /^k8s(\0|:enc:)|"kind"\s*:\s*"Secret"/.test(value))
-		return [kind ?? (value.startsWith('k8s:enc:') ? 'Encrypted object' : 'Object'), ' ', shown(name)];
+	if (kind) {
+		// A root can have any depth, so only the object tells whether its directory is a namespace.
+		const [name, parent = ''] = key.split('/').reverse();
+		const fields = [`\x1a${String.fromCharCode(parent.length)}${parent}`, `"namespace":"${parent}"`];
+		return [kind, ' ', shown(fields.some(one => value.includes(one)) ? `${parent}/${name}` : name)];
+	}
+	if (/.\/secrets\/[^/]+\/[^/]+$/.test(key) || /^k8s(\0|:enc:)|"kind"\s*:\s*"Secret"/.test(value))
+		return value.startsWith('k8s:enc:') ? 'Encrypted object' : 'Hidden value';
 	return [shown(value.slice(0, 100)), value.length > 100 && el('small', ` … ${size(value.length)}`)];
 }
 

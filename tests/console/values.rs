@@ -252,6 +252,8 @@ fn values_are_shown_without_the_gateway_and_without_a_quorum() {
     wait_until("the watch", || cluster.nodes[0].metric("etcd_debugging_mvcc_watcher_total") == 1.0);
     let grpc = cluster.nodes[0].grpc();
     grpc.put(DB, "hunter2");
+    grpc.put("/clusters/blue/secrets/shop/db", "hunter2");
+    grpc.put("/clusters/blue/a.example/zones/east", r#"{"apiVersion":"a.example/v1","kind":"Zone"}"#);
     let mut recording = Recording::load();
     recording.0.retain(|change| !matches!(change, Change::Put(key, _) if key != WEB && !key.ends_with("/orders")));
     recording.play(&grpc, "installed");
@@ -259,6 +261,7 @@ fn values_are_shown_without_the_gateway_and_without_a_quorum() {
     browser.wait_for_text("the value");
     browser.wait_for_text("Deployment shop/web");
     browser.wait_for_text("Database shop/orders");
+    browser.wait_for_text("Zone east");
     assert_lacks(&mut browser, &["hunter2"]);
 
     cluster.kill(1);
