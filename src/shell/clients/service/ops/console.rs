@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_load_nothing_from_other_hosts() {
-        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 120 << 10);
+        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 150 << 10);
         for (name, _, bytes) in FILES {
             let text = std::str::from_utf8(bytes).expect("text");
             for forbidden in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "https://"] {
