@@ -24,6 +24,12 @@ export async function rootsAround(prefix, signal) {
 	return keys.filter(key => key.endsWith(options.find)).map(key => key.slice(0, -MARK.length));
 }
 
+/** @type {(root: string, signal: AbortSignal) => Promise<string[]>} */
+export async function namespacesOf(root, signal) {
+	const options = { limit: 1000, signal };
+	return (await list(3, `${root}namespaces/`, options)).entries.map(({ name }) => name);
+}
+
 /**
  * An object's YAML without managedFields and the last-applied copy, which push the spec off the screen. The member indents each
  * level by two spaces, also in texts of several lines, so the indentation identifies a field.

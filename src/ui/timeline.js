@@ -5,6 +5,7 @@ import { lines, lockedApis, permissions, request } from './api.js';
 import { loadDiff } from './diff.js';
 import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, toQuery, toUrl, utc } from './dom.js';
 import { folder, parentOf } from './keys.js';
+import { namespacesOf, rootsAround } from './kubernetes.js';
 import { openRestore } from './restore.js';
 
 const LIMIT = 200;
@@ -43,7 +44,8 @@ async function omittedApi({ api, key, prefix, namespace }) {
 
 export async function timeline(main, parameters, signal) {
 	const note = el('p.note', { role: 'status' }, 'Searching the history…');
-	main.append(el('h1', 'Timeline'), filters(parameters), note);
+	const picker = namespacePicker(parameters, signal);
+	main.append(el('h1', 'Timeline'), filters(parameters, picker.label), note);
 
 	const { change: selected, all, ...rest } = parameters;
 	const query = { limit: LIMIT, ...rest, prefix: Boolean(rest.prefix || !rest.key), feed: all ? 'all' : true };
@@ -71,6 +73,8 @@ export async function timeline(main, parameters, signal) {
 	);
 	if (signal.aborted) return;
 
+	picker.offer(changes.map(change => change.namespace));
+
 	let details;
 	const buttons = new Map();
 	const select = async change => {
@@ -97,7 +101,23 @@ export async function timeline(main, parameters, signal) {
 
 const ownPrefixes = () => alternatives(3, key => link('timeline', { api: 3, key, prefix: 1 }));
 
-function filters(parameters) {
+/** A field that suggests the existing namespaces, and those given to `offer`, which may be deleted. */
+function namespacePicker({ key = '', namespace = '' }, signal) {
+	const [names, options] = [new Set(), el('datalist', { id: 'namespaces' })];
+	const offer = more => {
+		for (const name of more) if (name) names.add(name);
+		put(options, [...names].sort().map(value => el('option', { value })));
+	};
+	const offerExisting = async () => {
+		for (const root of await rootsAround(key, signal)) offer((await namespacesOf(root, signal)).map(plain));
+	};
+	const input = el('input', { name: 'namespace', placeholder: 'all', value: plain(namespace), list: options.id, autocomplete: 'off' });
+	// The search for roots may read all keys, so it waits until it is needed. If it fails, the user can still type a name.
+	input.addEventListener('focus', () => offerExisting().catch(() => {}), { once: true });
+	return { label: el('label', 'Kubernetes namespace', input, options), offer };
+}
+
+function filters(parameters, namespace) {
 	const text = (name, label, placeholder) => field(label, { name, placeholder, value: plain(parameters[name] ?? '') });
 	const flag = (name, label) => el('label.flag', el('input', { type: 'checkbox', name, value: 1, checked: parameters[name] }), label);
 	const more = el(
@@ -119,7 +139,7 @@ function filters(parameters) {
 		},
 		text('key', 'Key', 'all keys'),
 		flag('prefix', ' and all below it'),
-		text('namespace', 'Kubernetes namespace', 'all'),
+		namespace,
 		el('button', 'Show'),
 		el('details', { open: [...more.querySelectorAll('input')].some(({ name }) => parameters[name]) }, el('summary', 'More filters'), more)
 	);

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::recording::{Change, Recording};
 use ringd_testkit::{Client, Instance, build_program};
 use serde_json::json;
 
@@ -42,6 +43,20 @@ pub fn fill(client: &mut Client, prefix: &str, count: usize) {
         });
         call(client, "kv/txn", &json!({"success": puts.collect::<Vec<_>>()}));
     }
+}
+
+/// Installs and deletes the namespace `shop` in a Kubernetes with this root.
+pub fn delete_shop(instance: &Instance, root: &str) {
+    let system = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system", "uid": "1"}});
+    put(&mut instance.connect(), &format!("{root}namespaces/kube-system"), system.to_string().as_bytes());
+
+    let mut recording = Recording::load();
+    for change in &mut recording.0 {
+        if let Change::Put(key, _) | Change::Delete(key) = change {
+            *key = key.replacen("/registry/", root, 1);
+        }
+    }
+    recording.play(&instance.grpc(), "deleted");
 }
 
 /// Starts a cluster whose members have these names.

@@ -3,7 +3,7 @@
 use ringd_testkit::Instance;
 
 use super::browser::Browser;
-use super::common::{console_url, put};
+use super::common::{console_url, delete_shop, put};
 
 #[test]
 fn deleting_a_prefix_warns_about_kubernetes() {
@@ -26,5 +26,19 @@ fn deleting_a_prefix_warns_about_kubernetes() {
         browser.wait_for(r"/This deletes \d keys?\./.test(document.body.innerText)");
         assert_eq!(browser.evaluate("document.querySelector('.warning b')?.innerText ?? ''"), expected);
     }
+    browser.assert_clean(&instance.server_url());
+}
+
+#[test]
+fn existing_and_deleted_namespaces_are_suggested() {
+    let mut browser = Browser::start();
+    let instance = Instance::new();
+    let _server = instance.start();
+    delete_shop(&instance, "/clusters/blue/");
+
+    browser.open(&format!("{}#/timeline?deleted=1", console_url(&instance)));
+    let input = "document.querySelector('[name=namespace]')";
+    browser.wait_for(&format!("({input}.focus(), true)"));
+    browser.wait_for(&format!("[...{input}.list.options].map(one => one.value).join() === 'kube-system,shop'"));
     browser.assert_clean(&instance.server_url());
 }
