@@ -42,3 +42,12 @@ export const shortYaml = yaml =>
 			.replace(/^ {4}kubectl\.kubernetes\.io\/last-applied-configuration:.*\n(?:(?: {5}.*)?\n)*/m, '')
 			.replace(/^ {2}annotations:\n(?! {3})/m, '')
 	);
+
+/**
+ * Rolls a live object back through the kube-apiserver, with its admission checks and its audit log.
+ * @type {(key: string, moment: string) => string}
+ */
+export function rollbackCommand(key, moment) {
+	const word = /^[\w./:@-]+$/.test(key) ? key : `'${key.replaceAll("'", "'\\''")}'`;
+	return `ringctl restore ${word} --at ${moment} --yaml | kubectl apply -f -`;
+}

@@ -1,38 +1,21 @@
 // The changes of keys, from the write-ahead log: one line for each change of intent, the newest first.
 
 import { alternatives } from './access.js';
-import { lines, lockedApis, permissions, request } from './api.js';
+import { lockedApis, permissions, read } from './api.js';
 import { loadDiff } from './diff.js';
-import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, toQuery, toUrl, utc } from './dom.js';
+import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, utc } from './dom.js';
+import { bytesOf, search } from './history.js';
 import { folder, parentOf } from './keys.js';
-import { namespacesOf, rootsAround } from './kubernetes.js';
+import { namespacesOf, rollbackCommand, rootsAround } from './kubernetes.js';
 import { openRestore } from './restore.js';
 
 const LIMIT = 200;
 /** If a log entry changes more keys, they share a line. */
 const KEYS_MAX = 5;
 
-/** A field of a change as bytes, or null if the change doesn't have it. */
-const bytesOf = (change, field) =>
-	`${field}Base64` in change ? atob(change[`${field}Base64`]) : field in change ? toBytes(change[field]) : null;
-
 const isDeletion = ({ intent }) => /^(deleted|expired|removed)$/.test(intent);
 
 const idOf = change => `${change.api}.${change.index ?? change.revision}.${bytesOf(change, 'key')}`;
-
-/** The results of `/history` or `/history/at`, and the last line. `exclude` has prefixes with spaces between them. */
-async function search(path, { key = '', exclude = '', ...rest }, signal) {
-	const excluded = exclude.split(' ').map(prefix => toQuery({ exclude: prefix }));
-	const query = [`key=${toUrl(key)}`, toQuery(rest), ...excluded].filter(Boolean).join('&');
-	const response = await request(`${path}?${query}`, { api: Number(rest.api) || [2, 3], signal, isStream: true });
-	const found = [];
-	for await (const line of lines(response)) {
-		if (line.error) throw new Error(line.error);
-		if (line.end) return { found, end: line };
-		found.push(line);
-	}
-	throw new Error('The response is incomplete. Try again.');
-}
 
 /** A search in both APIs omits the one in which the user may not read the keys. Returns this API, if any. */
 async function omittedApi({ api, key, prefix, namespace }) {
@@ -213,8 +196,10 @@ async function showChange(box, change, isHidden, filter, signal) {
 		.map(pair => pair.join(' '))
 		.join(', ');
 	const unknown = isHidden ? 'Log in as root to see who made this change.' : 'It is not known who made this change.';
-	const [difference, may, scopes] = await Promise.all([
+	const isValue = hasNew && !isDeletion(change);
+	const [difference, isLive, may, scopes] = await Promise.all([
 		(hasOld || hasNew) && loadDiff(secrets => withDiff(change, secrets, signal)),
+		isValue && change.root && read(api, key, signal, true).catch(() => true),
 		permissions(api, key),
 		hasOld || isDeletion(change) ? scopesOf(change, filter, signal) : {}
 	]);
@@ -232,10 +217,11 @@ async function showChange(box, change, isHidden, filter, signal) {
 			change.directory && [' The whole directory ', shown(toBytes(change.directory)), ' was deleted.']
 		),
 		difference,
+		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(rollbackCommand(key, momentOf(change, 0))))),
 		el(
 			'p.actions',
 			Object.keys(scopes).length > 0 && button('Undo…', () => openRestore(api, scopes, isDeletion(change)), { class: 'main' }),
-			may.write && hasNew && !isDeletion(change) && button('Go back to this value…', goBack),
+			may.write && isValue && !isLive && button('Go back to this value…', goBack),
 			linkTo('keys', { api, key }, 'Show the key')
 		)
 	);

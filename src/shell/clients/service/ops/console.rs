@@ -49,7 +49,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 20] = [
+const FILES: [(&str, &str, &[u8]); 24] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/access.js", JAVASCRIPT, include_bytes!("../../../../ui/access.js")),
@@ -62,14 +62,18 @@ const FILES: [(&str, &str, &[u8]); 20] = [
     ("/ui/dom.js", JAVASCRIPT, include_bytes!("../../../../ui/dom.js")),
     ("/ui/edit.js", JAVASCRIPT, include_bytes!("../../../../ui/edit.js")),
     ("/ui/events.js", JAVASCRIPT, include_bytes!("../../../../ui/events.js")),
+    ("/ui/history.js", JAVASCRIPT, include_bytes!("../../../../ui/history.js")),
     ("/ui/keys.js", JAVASCRIPT, include_bytes!("../../../../ui/keys.js")),
     ("/ui/kubernetes.js", JAVASCRIPT, include_bytes!("../../../../ui/kubernetes.js")),
     ("/ui/leases.js", JAVASCRIPT, include_bytes!("../../../../ui/leases.js")),
     ("/ui/overview.js", JAVASCRIPT, include_bytes!("../../../../ui/overview.js")),
+    ("/ui/plan.js", JAVASCRIPT, include_bytes!("../../../../ui/plan.js")),
     ("/ui/prefixes.js", JAVASCRIPT, include_bytes!("../../../../ui/prefixes.js")),
+    ("/ui/preview.js", JAVASCRIPT, include_bytes!("../../../../ui/preview.js")),
     ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
     ("/ui/timeline.js", JAVASCRIPT, include_bytes!("../../../../ui/timeline.js")),
     ("/ui/users.js", JAVASCRIPT, include_bytes!("../../../../ui/users.js")),
+    ("/ui/writer.js", JAVASCRIPT, include_bytes!("../../../../ui/writer.js")),
 ];
 
 /// Time limit for the metrics of another member.

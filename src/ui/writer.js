@@ -1,0 +1,180 @@
+// Writes a plan, and checks that Kubernetes keeps the objects. `tools/ringctl/src/v3/undo/objects.rs` has the same rules.
+
+import { Failure, call, request, write } from './api.js';
+import { count, pause, toUrl } from './dom.js';
+import { isObject, isWritable, readPlan } from './plan.js';
+
+/** @typedef {import('./plan.js').Plan} Plan */
+/** @typedef {import('./plan.js').Step} Step */
+
+/** A member with the default limits accepts such a transaction. */
+const [TRANSACTION_KEYS, TRANSACTION_BYTES] = [128, 1 << 20];
+const ROUND_MS = 500;
+/** Controllers get this long to react to the last write. */
+const QUIET_MS = 5000;
+const ATTEMPTS_MAX = 5;
+
+/**
+ * The transactions in their order. The garbage collector deletes dependents that it sees without their owner, so a family shares
+ * one as far as it fits.
+ * @type {(steps: Step[]) => Step[][]}
+ */
+function transactions(steps) {
+	/** @type {Step[][]} */
+	const all = [];
+	let [keys, bytes] = [0, 0];
+	for (const step of steps.toSorted((one, other) => (one.rank ?? 0) - (other.rank ?? 0) || one.created - other.created)) {
+		const last = all.at(-1);
+		const isRelated = last && isObject(step) && step.family === last[0].family;
+		if (!isRelated) [keys, bytes] = [0, 0];
+		keys += 1;
+		bytes += 2 * step.key.length + step.value.length;
+		if (isRelated && keys <= TRANSACTION_KEYS && bytes <= TRANSACTION_BYTES) last.push(step);
+		else all.push([step]);
+	}
+	return all;
+}
+
+/**
+ * Returns the revision (0 in the v2 API), or null if a key has changed since the plan.
+ * @type {(steps: Step[]) => Promise<number | null>}
+ */
+async function commit(steps) {
+	const [{ api, key, value, current, dir }] = steps;
+	try {
+		if (dir) return await request(`/v2/keys${toUrl(key)}?dir=true&prevExist=false`, { api, method: 'PUT' }).then(() => 0);
+		if (api === 2) return (await write(api, key, value, current ? { modified: current } : null, 0)) ? 0 : null;
+
+		const compare = steps.map(step => ({ key: btoa(step.key), target: 'MOD', result: 'EQUAL', mod_revision: String(step.current) }));
+		const success = steps.map(step => {
+			const lease = String(BigInt.asIntN(64, BigInt(`0x${step.newLease ?? 0}`)));
+			return { request_put: { key: btoa(step.key), value: btoa(step.value), lease } };
+		});
+		const { succeeded, header } = await call('kv/txn', { compare, success });
+		return succeeded ? Number(header.revision) : null;
+	} catch (error) {
+		if (error instanceof Failure && /^(Not a |Key already)|lease not found/.test(error.message)) return null;
+		throw error;
+	}
+}
+
+/** @type {(key: string) => Promise<unknown>} */
+const touch = key =>
+	call('kv/txn', {
+		compare: [{ key: btoa(key), target: 'VERSION', result: 'GREATER', version: '0' }],
+		success: [{ request_put: { key: btoa(key), ignore_value: true, ignore_lease: true } }]
+	});
+
+/** One restore. Its fields tell how far it has come, also after an error. */
+export class Writer {
+	/** @type {Map<string, number>} The revision of the last write of each key. */
+	written = new Map();
+	/** @type {Step[]} Plain keys that others have changed since the preview. */
+	changed = [];
+	/** @type {Step[]} Why the restore has failed. */
+	problems = [];
+	/** @type {Map<string, number>} Has each key that the restore is responsible for. */
+	#attempts = new Map();
+	/** @type {Map<string, Step>} Written objects with a risk. */
+	#risks = new Map();
+
+	/**
+	 * @param {(text: string) => void} progress
+	 * @param {AbortSignal} signal
+	 */
+	constructor(progress, signal) {
+		this.progress = progress;
+		this.signal = signal;
+	}
+
+	/**
+	 * @param {Plan} preview
+	 * @param {(step: Step) => boolean} isWanted
+	 */
+	async run(preview, isWanted) {
+		const chosen = preview.steps.filter(isWanted);
+		for (const step of chosen) this.#attempts.set(step.key, 0);
+		await this.#write(chosen);
+		if (!chosen.some(isObject)) return;
+
+		// A deletion that was under way may have taken more objects since the preview. Other new deletions aren't part of this undo.
+		const isOpen = preview.query.since || !preview.query.prefix || chosen.some(step => step.stopsDeletion);
+		const failed = await this.#check(preview, step => isObject(step) && isWanted(step) && Boolean(isOpen || this.#attempts.has(step.key)));
+		for (const step of chosen) if (step.risk) this.#risks.delete(step.key);
+		this.problems = [...failed, ...this.#risks.values()];
+	}
+
+	/** @param {Step[]} steps */
+	async #write(steps) {
+		const queue = transactions(steps).reverse();
+		let [done, isOutdated] = [0, false];
+		for (let batch; (batch = queue.pop()); ) {
+			// Later objects may depend on one that wasn't written.
+			if (isOutdated && isObject(batch[0])) continue;
+			this.signal.throwIfAborted();
+			this.progress(`Restoring… ${count(done)} of ${count(steps.length)}`);
+
+			let revision;
+			try {
+				revision = await commit(batch);
+			} catch (error) {
+				if (batch.length === 1 || !/too many operations|too large|larger than max/.test(String(error))) throw error;
+				queue.push(...batch.map(step => [step]).reverse());
+				continue;
+			}
+
+			for (const step of batch) {
+				this.#attempts.set(step.key, (this.#attempts.get(step.key) ?? 0) + 1);
+				if (revision !== null) {
+					this.written.set(step.key, revision);
+					if (step.risk) this.#risks.set(step.key, step);
+				} else if (isObject(step)) isOutdated = true;
+				else this.changed.push(step);
+			}
+			done += batch.length;
+		}
+	}
+
+	/**
+	 * Plans and writes again until the objects stay. Returns those that haven't.
+	 * @param {Plan} preview
+	 * @param {(step: Step) => boolean} isDue
+	 * @returns {Promise<Step[]>}
+	 */
+	async #check(preview, isDue) {
+		const untouched = [...preview.touch];
+		let lastWrite = performance.now();
+		for (;;) {
+			this.progress('Checking that the objects stay… Keep this dialog open.');
+			await pause(ROUND_MS);
+			const isLast = performance.now() - lastWrite >= QUIET_MS;
+			const { steps } = await readPlan({ ...preview.query, deletion: true, diff: false }, this.signal);
+
+			const due = steps.filter(isDue);
+			const lost = due.filter(step => this.#attempts.get(step.key) === ATTEMPTS_MAX);
+			if (due.length && !lost.length) {
+				await this.#write(due);
+				lastWrite = performance.now();
+				continue;
+			}
+
+			// This also precedes a failure, because a repeated undo wouldn't know these workloads.
+			for (const key of untouched.splice(0)) await touch(key);
+			if (lost.length) return lost.map(keepsBeingDeleted);
+			if (isLast) return steps.filter(step => !isWritable(step) && this.#isProblem(step));
+		}
+	}
+
+	/** @param {Step} step A blocked or skipped key. */
+	#isProblem({ key, obstacle, risk, currentCreated }) {
+		// The UID of an encrypted object is unreadable, so only its revision shows that it is the restored one.
+		if (obstacle) return !currentCreated || currentCreated !== this.written.get(key);
+		return this.written.has(key) || (risk && this.#attempts.has(key));
+	}
+}
+
+/** @type {(step: Step) => Step} */
+const keepsBeingDeleted = step => ({
+	...step,
+	obstacle: `it keeps being deleted, probably by ${step.suspect ?? 'a controller'}. Stop that, and repeat the undo`
+});
