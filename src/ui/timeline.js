@@ -1,6 +1,7 @@
 // The changes of keys, from the write-ahead log: one line for each change of intent, the newest first.
 
 import { alternatives } from './access.js';
+import { nameOf, namespaceDeletions, rangeOf, singleChanges, undoButtons } from './accident.js';
 import { lockedApis, permissions, read } from './api.js';
 import { loadDiff } from './diff.js';
 import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, utc } from './dom.js';
@@ -13,7 +14,7 @@ const LIMIT = 200;
 /** If a log entry changes more keys, they share a line. */
 const KEYS_MAX = 5;
 
-const isDeletion = ({ intent }) => /^(deleted|expired|removed)$/.test(intent);
+const isDeletion = ({ accident, intent }) => Boolean(accident) || /^(deleted|expired|removed)$/.test(intent);
 
 const idOf = change => `${change.api}.${change.index ?? change.revision}.${bytesOf(change, 'key')}`;
 
@@ -30,8 +31,9 @@ export async function timeline(main, parameters, signal) {
 	const picker = namespacePicker(parameters, signal);
 	main.append(el('h1', 'Timeline'), filters(parameters, picker.label), note);
 
-	const { change: selected, all, ...rest } = parameters;
+	const { change: selected, all, single, ...rest } = parameters;
 	const query = { limit: LIMIT, ...rest, prefix: Boolean(rest.prefix || !rest.key), feed: all ? 'all' : true };
+	query.fold = !all && !single && !rest.user;
 	// The removal of an object with finalizers is routine, because its deletion has begun earlier.
 	if (rest.deleted && !all) Object.assign(query, { deleted: null, 'deletion-starts': true });
 	let changes, end, omitted;
@@ -46,13 +48,14 @@ export async function timeline(main, parameters, signal) {
 		location.replace(link('timeline', { ...parameters, all: 1 }));
 		return;
 	}
+	const undos = await undoButtons(changes, rest);
 	put(
 		note,
 		omitted && (rest.key || omitted === 2 ? `You have no permission to read this history in the v${omitted} API. ` : await ownPrefixes()),
 		changes.length ? `${plural(changes.length, 'change')}. ` : !omitted && 'No changes were found. ',
 		end.begin?.time && ['The history reaches back to ', time(end.begin.time), '. '],
 		end.gaps?.length > 0 && 'Another member may know more changes, because this one was behind for some time. ',
-		end.next && linkTo('timeline', { ...rest, all, continue: end.next }, 'Show older changes')
+		end.next && linkTo('timeline', { ...rest, all, single, continue: end.next }, 'Show older changes')
 	);
 	if (signal.aborted) return;
 
@@ -61,23 +64,23 @@ export async function timeline(main, parameters, signal) {
 	let details;
 	const buttons = new Map();
 	const select = async change => {
-		history.replaceState(null, '', link('timeline', { ...rest, all, change: idOf(change) }));
+		history.replaceState(null, '', link('timeline', { ...rest, all, single, change: idOf(change) }));
 		for (const [other, line] of buttons) line.ariaExpanded = other === change;
 
 		// Each selection has its own element, so that a late response can't replace a newer one.
 		const box = el('section.details.change', el('p.note', 'Loading…'));
 		details?.remove();
 		details = box;
-		buttons.get(change).after(box);
+		buttons.get(change).parentNode.after(box);
 		buttons.get(change).closest('details')?.setAttribute('open', '');
-		await showChange(box, change, end.hidden, rest, signal);
+		await showChange(box, change, end.hidden, rest, undos.has(change), signal);
 		box.scrollIntoView({ block: 'nearest' });
 	};
 	const lineOf = change => {
 		buttons.set(change, button(words(change), () => select(change), { class: 'line', 'aria-expanded': 'false' }));
-		return buttons.get(change);
+		return el('div.row', buttons.get(change), undos.get(change));
 	};
-	main.append(el('div.feed', feed(changes, lineOf)));
+	main.append(el(undos.size ? 'div.feed.undoable' : 'div.feed', feed(changes, lineOf)));
 	const wanted = changes.find(change => idOf(change) === selected);
 	if (wanted) await select(wanted);
 }
@@ -110,6 +113,7 @@ function filters(parameters, namespace) {
 		text('to', 'To (UTC)', 'now'),
 		text('user', 'User', 'all'),
 		flag('deleted', ' only deletions'),
+		flag('single', ' each deletion on its own line'),
 		flag('all', ' also status updates, leases and events')
 	);
 	return el(
@@ -131,7 +135,7 @@ function filters(parameters, namespace) {
 /** The lines below the heading of each day. */
 function feed(changes, lineOf) {
 	const entry = all => {
-		if (all.length <= KEYS_MAX) return all.map(lineOf);
+		if (all.length <= KEYS_MAX || all.some(change => change.accident)) return all.map(lineOf);
 		const intent = `and ${plural(all.length - 1, 'other key')} ${all.every(isDeletion) ? 'deleted' : 'changed'}`;
 		return el('details', el('summary.line', words({ ...all[0], intent })), all.map(lineOf));
 	};
@@ -145,9 +149,9 @@ function feed(changes, lineOf) {
 /** The time, the object, its author, and what has changed. The user of all objects is the kube-apiserver. */
 const words = change => [
 	el('time', { title: change.time && utc(change.time) }, change.time?.slice(11, 19)),
-	el('b', { title: plain(bytesOf(change, 'key')) }, shortened(change.object ? toBytes(change.object) : bytesOf(change, 'key'))),
-	el('small', shown(toBytes((change.object ? change.manager : change.user) ?? ''))),
-	el(isDeletion(change) ? 'span.gone' : 'span', shown(toBytes(change.intent)))
+	el('b', { title: plain(bytesOf(change, 'key')) }, shortened(nameOf(change))),
+	el('small', shown(toBytes((change.object && !change.restored ? change.manager : change.user) ?? ''))),
+	el(isDeletion(change) ? 'span.gone' : 'span', shown(toBytes(change.intent)), change.accident && [' ', el('small', rangeOf(change))])
 ];
 
 /** The same change with the diff of its whole values. The list has only their first bytes. */
@@ -162,33 +166,23 @@ async function withDiff(change, secrets, signal) {
 /** The moment after a change, or the one before it. */
 const momentOf = ({ api, index, revision }, isBefore) => (api === 3 ? `rev:${revision - isBefore}` : `${index - isBefore}`);
 
-/** Kubernetes deletes a namespace in many steps. Returns the first one if the change is among them, or else the change. */
-async function firstStep(namespace, change, signal) {
-	const query = { key: `/registry/namespaces/${namespace}`, api: 3, to: momentOf(change, 0), feed: true, limit: 1 };
-	const [latest] = (await search('/history', query, signal)).found;
-	return latest && isDeletion(latest) ? latest : change;
-}
-
 /** What the user may bring back to its state before a change: the key, its prefix, and its namespace. */
-async function scopesOf(change, filter, signal) {
+async function scopesOf(change, filter) {
 	const [{ api }, key, at] = [change, bytesOf(change, 'key'), momentOf(change, 1)];
 	const directory = bytesOf(change, 'directory') ?? (change.dir ? key : parentOf(key));
 	const prefix = folder(api, (filter.prefix && filter.key) || directory);
-	const namespace = api === 3 && (filter.namespace || /(?<=^Namespace )\S+|(?<= )[^/ ]+(?=\/)/.exec(change.object ?? '')?.[0]);
+	const [root, namespace] = ['root', 'namespace'].map(name => bytesOf(change, name));
 	const may = async (name, isPrefix) => Object.values(await permissions(api, name, isPrefix)).every(Boolean);
 
 	const scopes = {};
 	if (!change.dir && change.prevValueBytes !== undefined && (await may(key))) scopes.Key = { name: key, at };
 	if (prefix && (await may(prefix, true))) scopes.Prefix = { name: prefix, at };
-	if (!namespace || !(await may('/registry/', true))) return scopes;
-
-	// If the moment is unknown, the user enters it.
-	const first = await firstStep(namespace, change, signal).catch(() => null);
-	const whole = { Namespace: { name: namespace, at: first ? momentOf(first, 1) : '' } };
-	return first?.object?.startsWith('Namespace ') && isDeletion(first) ? { ...whole, ...scopes } : { ...scopes, ...whole };
+	// Before a later step of a namespace's deletion, a part of it was already gone.
+	if (namespace && !isDeletion(change) && (await may(root, true))) scopes.Namespace = { name: namespace, at, root };
+	return scopes;
 }
 
-async function showChange(box, change, isHidden, filter, signal) {
+async function showChange(box, change, isHidden, filter, hasUndo, signal) {
 	const [{ api }, key] = [change, bytesOf(change, 'key')];
 	const [hasOld, hasNew] = [change.prevValueBytes, change.valueBytes].map(bytes => bytes !== undefined);
 	const who = Object.entries({ user: change.user, address: change.client, program: change.program })
@@ -201,8 +195,9 @@ async function showChange(box, change, isHidden, filter, signal) {
 		(hasOld || hasNew) && loadDiff(secrets => withDiff(change, secrets, signal)),
 		isValue && change.root && read(api, key, signal, true).catch(() => true),
 		permissions(api, key),
-		hasOld || isDeletion(change) ? scopesOf(change, filter, signal) : {}
+		hasOld || isDeletion(change) ? scopesOf(change, filter) : {}
 	]);
+	const restore = () => openRestore(api, scopes, isDeletion(change));
 	const goBack = () => openRestore(api, { Key: { name: key, at: momentOf(change, 0) } });
 	put(
 		box,
@@ -220,7 +215,8 @@ async function showChange(box, change, isHidden, filter, signal) {
 		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(rollbackCommand(key, momentOf(change, 0))))),
 		el(
 			'p.actions',
-			Object.keys(scopes).length > 0 && button('Undo…', () => openRestore(api, scopes, isDeletion(change)), { class: 'main' }),
+			change.accident?.count > 1 ? singleChanges(change, filter) : isDeletion(change) && namespaceDeletions(change),
+			Object.keys(scopes).length > 0 && button(hasUndo ? 'Restore an earlier state…' : 'Undo…', restore, { class: !hasUndo && 'main' }),
 			may.write && isValue && !isLive && button('Go back to this value…', goBack),
 			linkTo('keys', { api, key }, 'Show the key')
 		)

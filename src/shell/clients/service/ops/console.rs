@@ -49,10 +49,11 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 24] = [
+const FILES: [(&str, &str, &[u8]); 25] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/access.js", JAVASCRIPT, include_bytes!("../../../../ui/access.js")),
+    ("/ui/accident.js", JAVASCRIPT, include_bytes!("../../../../ui/accident.js")),
     ("/ui/api.js", JAVASCRIPT, include_bytes!("../../../../ui/api.js")),
     ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
     ("/ui/archive.js", JAVASCRIPT, include_bytes!("../../../../ui/archive.js")),
