@@ -1,8 +1,8 @@
 // An accident is a deletion with its consequences, or a burst of deletions. The member folds it into one line with a range.
 
-import { permissions } from './api.js';
-import { button, el, linkTo, plain, shortened, shown, time, toBytes } from './dom.js';
-import { bytesOf } from './history.js';
+import { lockedApis, permissions, setup } from './api.js';
+import { ago, button, el, linkTo, plain, put, shortened, shown, time, toBytes } from './dom.js';
+import { bytesOf, search } from './history.js';
 import { folder } from './keys.js';
 import { leasedOption, restoreDialog } from './restore.js';
 
@@ -18,6 +18,9 @@ import { leasedOption, restoreDialog } from './restore.js';
  */
 
 /** @typedef {{ key?: string, prefix?: unknown, namespace?: string, exclude?: string }} Filter */
+
+/** The overview shows a deletion of so many keys, or of a namespace. */
+const LARGE = 5;
 
 /** @type {(line: Line) => string} */
 export const nameOf = line => bytesOf(line, 'object') ?? bytesOf(line, 'key') ?? '';
@@ -82,4 +85,19 @@ export async function undoButtons(lines, filter) {
 		if (granted.get(id).write) buttons.set(line, button('Undo…', () => openUndo(line, selection), { title }));
 	}
 	return buttons;
+}
+
+/** @type {(box: HTMLElement, signal: AbortSignal) => Promise<void>} */
+export async function showLastAccident(box, signal) {
+	// Browsers log each rejected request. The history of an API without auth may need the login of the other one.
+	const granted = await Promise.all((await lockedApis()).map(async (/** @type {number} */ api) => (await permissions(api, '', true)).history));
+	if (setup.noHistory || (granted.length && !granted.includes(true))) return;
+
+	const { found } = await search('/history', { prefix: true, feed: true, fold: true, 'deletion-starts': true }, signal);
+	const line = found.find(({ accident, object }) => accident && (accident.count >= LARGE || object?.startsWith('Namespace ')));
+	if (!line) return;
+
+	const undo = (await undoButtons([line], {})).get(line);
+	const text = el('span', headline(line), line.time && ` (${ago(line.time)})`);
+	put(box, el('h2', 'Last large deletion'), el('p.actions', text, undo, singleChanges(line, {})));
 }

@@ -15,7 +15,7 @@ let token = null;
 let locked = null;
 
 /** The APIs that this member serves, and those of them that have auth, as of the last `lockedApis`. */
-export const setup = { served: [2, 3], locked: [], noGateway: false };
+export const setup = { served: [2, 3], locked: [], noGateway: false, noHistory: false };
 
 export const user = () => login?.user;
 
@@ -95,7 +95,7 @@ async function callAsGuest(path, message = {}, options = {}) {
 export const call = (path, message, signal) => callAsGuest(path, message, { api: 3, signal });
 
 async function askLocked() {
-	const asked = request('/ui/apis').then(async response => ({ noGateway: false, ...(await response.json()) }));
+	const asked = request('/ui/apis').then(async response => ({ noGateway: false, noHistory: false, ...(await response.json()) }));
 	return Object.assign(setup, await asked.catch(() => ({}))).locked;
 }
 

@@ -1,5 +1,6 @@
 // The first view: members, charts, and what uses the storage.
 
+import { showLastAccident } from './accident.js';
 import { archive } from './archive.js';
 import { last, latest, members, quantile, rate, requestRate, role, state } from './cluster.js';
 import { disk } from './disk.js';
@@ -13,6 +14,8 @@ export function overview(main, parameters, signal) {
 	const charts = el('div.charts');
 	main.append(el('h1', 'Overview'), table);
 	archive(main, signal);
+	// A zoom into a prefix isn't worth another search. The timeline reports problems of the history.
+	if (parameters.below === undefined) showLastAccident(main.appendChild(el('div.accident')), signal).catch(() => {});
 	main.append(el('h2', 'This member, since you opened this page'), charts);
 	const update = () => {
 		table.replaceChildren(memberTable());

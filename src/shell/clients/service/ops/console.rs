@@ -3,7 +3,7 @@
 //! | path | response |
 //! |---|---|
 //! | `/ui/`, `/ui/app.js`, … | the files in `src/ui` |
-//! | `/ui/apis` | the APIs that are served, those of them that have auth, and `noGateway` if that is turned off |
+//! | `/ui/apis` | the APIs that are served, those of them that have auth, and `noGateway` or `noHistory` if that is turned off |
 //! | `/ui/ls` | a page of keys or sizes (`api/browse.rs`) |
 //! | `/ui/value?path=` | the bytes of a v2 key, which the v2 API changes unless they are text |
 //! | `/ui/metrics?member=ID` | `/metrics` of any member, because pages can't ask other hosts. Status 204 if it doesn't answer |
@@ -27,6 +27,7 @@ use crate::api::router::{Method, Route};
 use crate::api::v2::members;
 use crate::api::v3::status::INVALID_TOKEN;
 use crate::api::vars;
+use crate::config::access::KeyHistory;
 use crate::core::v3::auth::AccessRequest;
 use crate::metrics;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
@@ -137,7 +138,9 @@ pub fn serve(
             let date = front.responder.date(clock::now());
             let head = front.responder.console_head(200, JSON, call.context, &date);
             let gateway = if front.limits.v3.has_gateway { "" } else { r#","noGateway":true"# };
-            let body = format!(r#"{{"served":{served:?},"locked":{locked:?}{gateway}}}"#);
+            let has_history = front.access.key_history(&front.member.node.borrow()) != KeyHistory::Off;
+            let history = if has_history { "" } else { r#","noHistory":true"# };
+            let body = format!(r#"{{"served":{served:?},"locked":{locked:?}{gateway}{history}}}"#);
             append_response_bytes(out, &head, body.as_bytes());
         }
         (Method::Get, ConsolePath::Learners) => {
