@@ -42,6 +42,7 @@ pub mod console {
     pub mod browser;
     pub mod common;
 
+    mod accidents;
     mod kubernetes;
     mod page;
     mod screenshots;

@@ -45,8 +45,8 @@ pub fn fill(client: &mut Client, prefix: &str, count: usize) {
     }
 }
 
-/// Installs and deletes the namespace `shop` in a Kubernetes with this root.
-pub fn delete_shop(instance: &Instance, root: &str) {
+/// Creates a Kubernetes with this root, and returns the recording for it.
+pub fn recording_in(instance: &Instance, root: &str) -> Recording {
     let system = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system", "uid": "1"}});
     put(&mut instance.connect(), &format!("{root}namespaces/kube-system"), system.to_string().as_bytes());
 
@@ -56,7 +56,7 @@ pub fn delete_shop(instance: &Instance, root: &str) {
             *key = key.replacen("/registry/", root, 1);
         }
     }
-    recording.play(&instance.grpc(), "deleted");
+    recording
 }
 
 /// Starts a cluster whose members have these names.
@@ -131,6 +131,17 @@ pub fn save_picture(browser: &mut Browser, name: &str) {
         let file = PathBuf::from(directory).join(format!("{name}.webp"));
         std::fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
         std::fs::write(file, bytes).expect("the picture is written");
+    }
+}
+
+/// With `SCREENSHOTS=DIR`, saves pictures of the window at two widths, in light and dark mode.
+pub fn save_variants(browser: &mut Browser, name: &str) {
+    if std::env::var_os("SCREENSHOTS").is_none() {
+        return;
+    }
+    for (width, theme) in [(1280, "light"), (1280, "dark"), (NARROW, "light"), (NARROW, "dark")] {
+        browser.resize(width, theme == "dark");
+        save_picture(browser, &format!("all/{name}-{width}-{theme}"));
     }
 }
 

@@ -3,7 +3,7 @@
 use ringd_testkit::Instance;
 
 use super::browser::Browser;
-use super::common::{console_url, delete_shop, put};
+use super::common::{console_url, put, recording_in, save_variants};
 
 #[test]
 fn deleting_a_prefix_warns_about_kubernetes() {
@@ -25,6 +25,9 @@ fn deleting_a_prefix_warns_about_kubernetes() {
         browser.click("Delete all…");
         browser.wait_for(r"/This deletes \d keys?\./.test(document.body.innerText)");
         assert_eq!(browser.evaluate("document.querySelector('.warning b')?.innerText ?? ''"), expected);
+        if path == "/clusters/" {
+            save_variants(&mut browser, "delete-all");
+        }
     }
     browser.assert_clean(&instance.server_url());
 }
@@ -34,7 +37,7 @@ fn existing_and_deleted_namespaces_are_suggested() {
     let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
-    delete_shop(&instance, "/clusters/blue/");
+    recording_in(&instance, "/clusters/blue/").play(&instance.grpc(), "deleted");
 
     browser.open(&format!("{}#/timeline?deleted=1", console_url(&instance)));
     let input = "document.querySelector('[name=namespace]')";

@@ -307,9 +307,9 @@ fn prefixes_can_be_copied_and_deleted() {
     browser.click("Delete all");
     browser.wait_for("!document.querySelector('dialog')");
     // The deletions of one transaction share a line in the timeline. A click lists them.
-    browser.open(&format!("{url}#/timeline?api=3&key=/from/&prefix=1"));
+    browser.open(&format!("{url}#/timeline?api=3&key=/from/&prefix=1&single=1"));
     browser.wait_for_text("and 199 other keys deleted");
-    browser.evaluate("document.querySelector('summary').click()");
+    browser.evaluate("document.querySelector('summary.line').click()");
     browser.wait_for(
         "[...document.querySelectorAll('button.line')].filter(line => line.checkVisibility()).length === 200",
     );

@@ -110,9 +110,9 @@ fn screenshots_are_small() {
         }
         if name.contains("undo") {
             browser.click("Undo…");
-            browser.wait_for_text("1 to replace");
+            browser.wait_for_text("Nothing to restore");
             browser.click("Namespace");
-            browser.wait_for_text("creates it again");
+            browser.wait_for_text("rolled back with kubectl");
         }
         save_picture(&mut browser, &name);
     }

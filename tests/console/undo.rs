@@ -52,7 +52,7 @@ fn a_prefix_is_restored_except_for_concurrent_changes() {
     instance.request("DELETE", "/v2/keys/b?recursive=true", "");
     browser.open(&format!("{url}#/timeline?api=2&key=/b/key"));
     select_newest(&mut browser);
-    browser.click("Undo…");
+    browser.click("Restore an earlier state…");
     browser.wait_for_text("1 to create");
     browser.click("Prefix");
     browser.click("Restore 2 keys");

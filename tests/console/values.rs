@@ -34,10 +34,6 @@ fn values_and_changes_are_readable() {
         step(&mut browser, &mut instance.connect(), &url);
     }
 
-    let intact = grpc.put("/before", "");
-    recording.play(&grpc, "deleted");
-    a_namespace_is_restored_from_before_its_deletion(&mut browser, &url, intact);
-
     for step in [
         long_keys_and_details_are_in_view,
         invalid_json_and_lost_leases_get_warnings,
@@ -89,7 +85,8 @@ fn objects_are_yaml_and_compared_whole(browser: &mut Browser, _: &mut Client, ur
     for text in ["Deployment shop/web", "Field manager: kubectl-set", "The history reaches back to 2"] {
         browser.wait_for_text(text);
     }
-    assert_lacks(browser, &["f:image"]);
+    browser.wait_for_text("--yaml | kubectl apply -f -");
+    assert_lacks(browser, &["f:image", "Go back to this value…"]);
     browser.click("Show managedFields");
     browser.wait_for_text("f:image");
 
@@ -117,6 +114,10 @@ fn secrets_are_hidden_until_requested(browser: &mut Browser, _: &mut Client, url
     reveal(browser);
     browser.click("Undo…");
     browser.wait_for("document.querySelector('dialog .diff').innerText.includes('(hidden, changed)')");
+    browser.wait_for_text("Nothing to restore.");
+    browser.wait_for(&format!(
+        "document.querySelector('dialog .command').innerText.startsWith('ringctl restore {DB} --at rev:')"
+    ));
 }
 
 fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str) {
@@ -144,25 +145,6 @@ fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str)
     // A key with only routine changes shows them.
     browser.open(&format!("{url}#/timeline?key=/registry/leases/shop/leader"));
     browser.wait_for_text("created 1");
-}
-
-fn a_namespace_is_restored_from_before_its_deletion(browser: &mut Browser, url: &str, intact: i64) {
-    for key in [DB, "/registry/namespaces/shop"] {
-        browser.open(&format!("{url}#/timeline?key={key}"));
-        select_newest(browser);
-        browser.click("Undo…");
-        browser.wait_for(&format!("document.querySelector('dialog [name=at]').value === 'rev:{intact}'"));
-        assert_eq!(browser.evaluate("document.querySelector('dialog [name=selected]').value"), "shop");
-    }
-
-    // The buttons need no scrolling, however long the preview is.
-    browser.wait_for_text("Deployment web creates it again");
-    browser.wait_for(
-        "(dialog => dialog.querySelector('.main').getBoundingClientRect().bottom <= dialog.getBoundingClientRect().bottom)\
-         (document.querySelector('dialog'))",
-    );
-    browser.click("Restore 9 keys");
-    browser.wait_for_text("Restored 9 keys.");
 }
 
 fn long_keys_and_details_are_in_view(browser: &mut Browser, client: &mut Client, url: &str) {
