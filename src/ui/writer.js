@@ -12,6 +12,8 @@ const [TRANSACTION_KEYS, TRANSACTION_BYTES] = [128, 1 << 20];
 const ROUND_MS = 500;
 /** Controllers get this long to react to the last write. */
 const QUIET_MS = 5000;
+/** The namespace controller takes less time than this from one object to the next. */
+const SWEEP_MS = 2000;
 const ATTEMPTS_MAX = 5;
 
 /**
@@ -65,6 +67,17 @@ const touch = key =>
 		success: [{ request_put: { key: btoa(key), ignore_value: true, ignore_lease: true } }]
 	});
 
+/**
+ * Whether the namespace controller has begun to delete objects, and no finalizer is at work. It ends its pass whatever happens to
+ * the Namespace. If that became active meanwhile, operators would replace what vanishes, with new passwords.
+ * @type {(objects: Step[]) => boolean}
+ */
+function isBeingSwept(objects) {
+	const stopped = objects.filter(step => step.stopsDeletion);
+	const hasBegun = objects.some(step => !step.stopsDeletion && !step.object?.startsWith('Pod '));
+	return hasBegun && stopped.length > 0 && stopped.every(step => step.object?.startsWith('Namespace '));
+}
+
 /** One restore. Its fields tell how far it has come, also after an error. */
 export class Writer {
 	/** @type {Map<string, number>} The revision of the last write of each key. */
@@ -94,14 +107,42 @@ export class Writer {
 	async run(preview, isWanted) {
 		const chosen = preview.steps.filter(isWanted);
 		for (const step of chosen) this.#attempts.set(step.key, 0);
-		await this.#write(chosen);
-		if (!chosen.some(isObject)) return;
+		if (!chosen.some(isObject)) return this.#write(chosen);
 
 		// A deletion that was under way may have taken more objects since the preview. Other new deletions aren't part of this undo.
 		const isOpen = preview.query.since || !preview.query.prefix || chosen.some(step => step.stopsDeletion);
-		const failed = await this.#check(preview, step => isObject(step) && isWanted(step) && Boolean(isOpen || this.#attempts.has(step.key)));
+		/** @param {Step} step */
+		const isDue = step => isObject(step) && isWanted(step) && Boolean(isOpen || this.#attempts.has(step.key));
+		const objects = await this.#afterSweep(preview, isDue);
+		await this.#write([...chosen.filter(step => !isObject(step)), ...objects]);
+
+		const failed = await this.#check(preview, isDue);
 		for (const step of chosen) if (step.risk) this.#risks.delete(step.key);
 		this.problems = [...failed, ...this.#risks.values()];
+	}
+
+	/** @param {Plan} preview */
+	async #planAgain({ query }) {
+		await pause(ROUND_MS);
+		return { begun: performance.now(), ...(await readPlan({ ...query, deletion: true, diff: false }, this.signal)) };
+	}
+
+	/**
+	 * The objects to write, as soon as no namespace is being emptied.
+	 * @param {Plan} preview
+	 * @param {(step: Step) => boolean} isDue
+	 */
+	async #afterSweep(preview, isDue) {
+		let due = preview.steps.filter(isDue);
+		let [most, grown] = [due.length, performance.now()];
+		while (isBeingSwept(due)) {
+			this.progress('Waiting until Kubernetes stops emptying the namespace… Keep this dialog open.');
+			const { steps, begun } = await this.#planAgain(preview);
+			due = steps.filter(isDue);
+			if (due.length > most) [most, grown] = [due.length, performance.now()];
+			else if (begun - grown >= SWEEP_MS) break;
+		}
+		return due;
 	}
 
 	/** @param {Step[]} steps */
@@ -146,9 +187,7 @@ export class Writer {
 		let lastWrite = performance.now();
 		for (;;) {
 			this.progress('Checking that the objects stay… Keep this dialog open.');
-			await pause(ROUND_MS);
-			const isLast = performance.now() - lastWrite >= QUIET_MS;
-			const { steps } = await readPlan({ ...preview.query, deletion: true, diff: false }, this.signal);
+			const { steps, begun } = await this.#planAgain(preview);
 
 			const due = steps.filter(isDue);
 			const lost = due.filter(step => this.#attempts.get(step.key) === ATTEMPTS_MAX);
@@ -161,7 +200,7 @@ export class Writer {
 			// This also precedes a failure, because a repeated undo wouldn't know these workloads.
 			for (const key of untouched.splice(0)) await touch(key);
 			if (lost.length) return lost.map(keepsBeingDeleted);
-			if (isLast) return steps.filter(step => !isWritable(step) && this.#isProblem(step));
+			if (begun - lastWrite >= QUIET_MS) return steps.filter(step => !isWritable(step) && this.#isProblem(step));
 		}
 	}
 

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::v3::KeyValue;
+use ringd_testkit::recording::Change;
 use ringd_testkit::{Instance, Server};
 use serde_json::{Value, json};
 
@@ -222,4 +223,26 @@ fn plain_keys_follow_the_filters_and_the_ticks() {
     browser.wait_for_text("Restored 2 keys.");
     assert_eq!(instance.request("GET", "/v2/keys/c/two", "").json()["node"]["value"], "old");
     browser.assert_clean(&instance.server_url());
+}
+
+#[test]
+fn a_deletion_that_goes_on_after_the_preview_is_undone() {
+    let (browser, instance) = (Browser::start(), Instance::new());
+    let mut shop = Shop { browser, _server: instance.start(), instance };
+    let mut recording = recording_in(&shop.instance, ROOT);
+    let middle = recording.0.iter().position(|change| matches!(change, Change::Delete(key) if key.ends_with(SECRET)));
+    recording.0.insert(middle.expect("a deletion"), Change::Mark("middle".to_owned()));
+    recording.play(&shop.instance.grpc(), "middle");
+    let job = shop.get("jobs/shop/migrate").expect("it is deleted later");
+
+    shop.preview();
+    ringctl(&shop.instance, &format!("del {ROOT}{SECRET}"));
+    shop.browser.requests.clear();
+    shop.confirm("Restored ");
+    assert!(shop.get(SECRET).is_some());
+    let first = shop.browser.requests.iter().find(|url| url.contains("/history/at") || url.ends_with("/txn"));
+    assert!(first.is_some_and(|url| url.contains("/history/at")), "the writes wait for the namespace controller");
+
+    let touched = shop.get("jobs/shop/migrate").expect("it stays");
+    assert_eq!((touched.version, touched.value), (job.version + 1, job.value));
 }
