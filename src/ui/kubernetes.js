@@ -44,10 +44,11 @@ export const shortYaml = yaml =>
 	);
 
 /**
- * Rolls a live object back through the kube-apiserver, with its admission checks and its audit log.
- * @type {(key: string, moment: string) => string}
+ * Rolls a live object back through the kube-apiserver, with its admission checks and its audit log. An encrypted one has no YAML.
+ * @type {(key: string, object: string | undefined, moment: string) => string}
  */
-export function rollbackCommand(key, moment) {
+export function rollbackCommand(key, object, moment) {
 	const word = /^[\w./:@-]+$/.test(key) ? key : `'${key.replaceAll("'", "'\\''")}'`;
-	return `ringctl restore ${word} --at ${moment} --yaml | kubectl apply -f -`;
+	const secrets = object?.startsWith('Secret ') ? ' --show-secrets' : '';
+	return `ringctl restore ${word} --at ${moment} ${object ? `--yaml${secrets} | kubectl apply -f -` : '--exact'}`;
 }

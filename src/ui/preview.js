@@ -65,7 +65,7 @@ export function preview(plan, chosen, unticked, toggle) {
 		return [
 			isOffered(step) ? el('label', el('input', { ...box, change: () => toggle(step) }), el('b', action)) : el('b', action),
 			describe(step, steps.length === 1),
-			step.differs && el('code.command', shown(rollbackCommand(step.key, `rev:${plan.at.revision}`)))
+			step.differs && el('code.command', shown(rollbackCommand(step.key, step.object, `rev:${plan.at.revision}`)))
 		];
 	}
 
@@ -83,11 +83,12 @@ export function preview(plan, chosen, unticked, toggle) {
 	];
 }
 
-/** @type {(writer: import('./writer.js').Writer, hasEnded: boolean) => unknown[]} */
-export function result({ written, changed, problems }, hasEnded) {
+/** @type {(writer: import('./writer.js').Writer, plan: Plan, hasEnded: boolean) => unknown[]} */
+export function result({ written, changed, problems }, plan, hasEnded) {
 	const keys = plural(written.size, 'key');
 	return [
 		hasEnded && !problems.length ? el('p', el('b', `Restored ${keys}.`)) : el('p.problem', `The restore has failed after writing ${keys}.`),
+		plan.touch.size > 0 && el('p', 'If Pods stay missing, restart kube-controller-manager, or use kubectl rollout restart.'),
 		warning(problems, 'to check', step => [el('b', isWritable(step) ? 'new risk' : 'failed'), describe(step)]),
 		warning(changed, 'changed after the preview', step => [el('b', 'kept'), describe(step)])
 	];

@@ -88,7 +88,7 @@ export function restoreDialog(title, queryOf) {
 			await writer.run(plan, isWanted);
 			hasEnded = true;
 		} finally {
-			put(status, result(writer, hasEnded));
+			put(status, result(writer, plan, hasEnded));
 			put(cancel, 'Close');
 		}
 	}

@@ -212,7 +212,7 @@ async function showChange(box, change, isHidden, filter, hasUndo, signal) {
 			change.directory && [' The whole directory ', shown(toBytes(change.directory)), ' was deleted.']
 		),
 		difference,
-		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(rollbackCommand(key, momentOf(change, 0))))),
+		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(rollbackCommand(key, change.object, momentOf(change, 0))))),
 		el(
 			'p.actions',
 			change.accident?.count > 1 ? singleChanges(change, filter) : isDeletion(change) && namespaceDeletions(change),

@@ -115,6 +115,7 @@ fn secrets_are_hidden_until_requested(browser: &mut Browser, _: &mut Client, url
     browser.click("Undo…");
     browser.wait_for("document.querySelector('dialog .diff').innerText.includes('(hidden, changed)')");
     browser.wait_for_text("Nothing to restore.");
+    browser.wait_for_text("--yaml --show-secrets |");
     browser.wait_for(&format!(
         "document.querySelector('dialog .command').innerText.startsWith('ringctl restore {DB} --at rev:')"
     ));
