@@ -67,16 +67,8 @@ const touch = key =>
 		success: [{ request_put: { key: btoa(key), ignore_value: true, ignore_lease: true } }]
 	});
 
-/**
- * Whether the namespace controller has begun to delete objects, and no finalizer is at work. It ends its pass whatever happens to
- * the Namespace. If that became active meanwhile, operators would replace what vanishes, with new passwords.
- * @type {(objects: Step[]) => boolean}
- */
-function isBeingSwept(objects) {
-	const stopped = objects.filter(step => step.stopsDeletion);
-	const hasBegun = objects.some(step => !step.stopsDeletion && !step.object?.startsWith('Pod '));
-	return hasBegun && stopped.length > 0 && stopped.every(step => step.object?.startsWith('Namespace '));
-}
+/** @type {(step: Step, kind: string) => boolean} */
+const isKind = (step, kind) => Boolean(step.object?.startsWith(`${kind} `));
 
 /** One restore. Its fields tell how far it has come, also after an error. */
 export class Writer {
@@ -123,26 +115,36 @@ export class Writer {
 
 	/** @param {Plan} preview */
 	async #planAgain({ query }) {
-		await pause(ROUND_MS);
-		return { begun: performance.now(), ...(await readPlan({ ...query, deletion: true, diff: false }, this.signal)) };
+		// The plan for a live key has dependents only with this option.
+		const deletion = query.deletion || !query.prefix;
+		return { begun: performance.now(), ...(await readPlan({ ...query, deletion, diff: false }, this.signal)) };
 	}
 
 	/**
-	 * The objects to write, as soon as no namespace is being emptied.
+	 * The objects to write, as soon as no namespace is being emptied: operators would replace what vanishes from an active one.
+	 * Doesn't wait while a finalizer holds an object, which can still be saved.
 	 * @param {Plan} preview
 	 * @param {(step: Step) => boolean} isDue
 	 */
 	async #afterSweep(preview, isDue) {
-		let due = preview.steps.filter(isDue);
-		let [most, grown] = [due.length, performance.now()];
-		while (isBeingSwept(due)) {
-			this.progress('Waiting until Kubernetes stops emptying the namespace… Keep this dialog open.');
+		const first = preview.steps.filter(isDue);
+		if (!first.some(step => step.stopsDeletion && isKind(step, 'Namespace'))) return first;
+
+		let [most, grown, wasHeld] = [0, 0, false];
+		for (;;) {
 			const { steps, begun } = await this.#planAgain(preview);
-			due = steps.filter(isDue);
-			if (due.length > most) [most, grown] = [due.length, performance.now()];
-			else if (begun - grown >= SWEEP_MS) break;
+			const due = steps.filter(isDue);
+			const [stopped, deleted] = [due.filter(step => step.stopsDeletion), due.filter(step => !step.stopsDeletion)];
+			if (deleted.length > most) [most, grown] = [deleted.length, performance.now()];
+
+			const isSwept = stopped.length > 0 && deleted.some(step => !isKind(step, 'Pod'));
+			const isHeld = stopped.some(step => !isKind(step, 'Namespace'));
+			if (!isSwept || (isHeld && wasHeld) || begun - grown >= SWEEP_MS) return due;
+
+			wasHeld = isHeld;
+			this.progress('Waiting until Kubernetes stops emptying the namespace… Keep this dialog open.');
+			await pause(ROUND_MS);
 		}
-		return due;
 	}
 
 	/** @param {Step[]} steps */
@@ -187,6 +189,7 @@ export class Writer {
 		let lastWrite = performance.now();
 		for (;;) {
 			this.progress('Checking that the objects stay… Keep this dialog open.');
+			await pause(ROUND_MS);
 			const { steps, begun } = await this.#planAgain(preview);
 
 			const due = steps.filter(isDue);
@@ -200,7 +203,7 @@ export class Writer {
 			// This also precedes a failure, because a repeated undo wouldn't know these workloads.
 			for (const key of untouched.splice(0)) await touch(key);
 			if (lost.length) return lost.map(keepsBeingDeleted);
-			if (begun - lastWrite >= QUIET_MS) return steps.filter(step => !isWritable(step) && this.#isProblem(step));
+			if (begun - lastWrite >= QUIET_MS) return steps.filter(step => !isWritable(step) && !step.differs && this.#isProblem(step));
 		}
 	}
 
