@@ -72,6 +72,7 @@ mod soak_parts {
     mod endurance;
     mod etcd;
     mod kubernetes {
+        mod accidents;
         mod archive;
         mod dead_disk;
         mod failover;

@@ -72,8 +72,17 @@ impl Kubernetes {
 
     /// Returns the standard output. Panics if kubectl fails.
     pub fn kubectl(&self, args: &[&str]) -> String {
-        let output = self.try_kubectl(args);
-        assert!(output.status.success(), "kubectl {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        self.run("kubectl", args)
+    }
+
+    /// Returns the standard output. Panics if Helm fails.
+    pub fn helm(&self, args: &[&str]) -> String {
+        self.run("helm", args)
+    }
+
+    fn run(&self, program: &str, args: &[&str]) -> String {
+        let output = self.client_command(program).args(args).output().expect("the program starts");
+        assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -119,7 +128,8 @@ impl Kubernetes {
 
 /// Without the user's environment and home, a program can't find another cluster.
 fn command(name: &str, files: &CertificateFiles) -> Command {
-    let mut command = Command::new(installed_path("kubernetes/bin").join(name));
+    let folder = if name == "helm" { "helm/bin" } else { "kubernetes/bin" };
+    let mut command = Command::new(installed_path(folder).join(name));
     // Fewer garbage collections save processor time.
     command.env_clear().env("HOME", files.path("home")).env("GOGC", "400");
     command

@@ -1,5 +1,8 @@
 //! A Kubernetes with running controllers, and a small application in it.
 
+use std::path::Path;
+use std::sync::Mutex;
+
 use ringd_testkit::kubernetes::Kubernetes;
 use ringd_testkit::{Instance, Server, wait_until};
 use serde_json::{Value, json};
@@ -21,7 +24,7 @@ spec:
 ";
 
 /// `NAME` stands for the namespace, and `VOLUME` for the name of the volume. Without a kubelet, Pods must end at once.
-const APPLICATION: &str = "
+pub const APPLICATION: &str = "
 apiVersion: v1
 kind: Namespace
 metadata: {name: NAME}
@@ -84,7 +87,7 @@ spec: {size: small}
 ";
 
 pub struct Shop {
-    _controllers: Server,
+    controllers: Mutex<Option<Server>>,
     pub kubernetes: Kubernetes,
 }
 
@@ -93,7 +96,25 @@ impl Shop {
         let kubernetes = Kubernetes::start(&store.client_url(), flags);
         kubernetes.apply(DEFINITION);
         kubernetes.get("/apis/shop.example/v1/databases");
-        Self { _controllers: kubernetes.controller_manager(CONTROLLERS), kubernetes }
+        Self { controllers: Some(kubernetes.controller_manager(CONTROLLERS)).into(), kubernetes }
+    }
+
+    /// A new garbage collector checks the owners of all objects.
+    pub fn restart_controllers(&self) {
+        let mut controllers = self.controllers.lock().expect("no restart has failed");
+        drop(controllers.take());
+        *controllers = Some(self.kubernetes.controller_manager(CONTROLLERS));
+    }
+
+    /// Waits until the garbage collector has seen all earlier writes.
+    pub fn wait_for_collector(&self, namespace: &str) {
+        let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": "none", "uid": "none"});
+        let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});
+        let path = format!("/api/v1/namespaces/{namespace}/configmaps");
+        wait_until("the namespace accepts objects", || {
+            matches!(self.kubernetes.try_request("POST", &path, &orphan.to_string()), Some((201, _)))
+        });
+        self.wait_until_deleted(&format!("{path}/orphan"));
     }
 
     /// Runs a command whose words are separated by spaces.
@@ -175,6 +196,17 @@ impl Shop {
             matches!(self.kubernetes.try_request("GET", path, ""), Some((404, _)))
         });
     }
+}
+
+/// The flag with which a kube-apiserver encrypts Secrets with the first of these keys.
+pub fn encryption_flag(directory: &Path, names: &[&str]) -> String {
+    let keys = Vec::from_iter(names.iter().map(|name| json!({"name": name, "secret": format!("{name:A<43}=")})));
+    let resources = json!([{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}]}]);
+    let config =
+        json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
+    let path = directory.join("encryption.json");
+    std::fs::write(&path, config.to_string()).expect("a scratch file");
+    format!("--encryption-provider-config={}", path.display())
 }
 
 /// Runs a command of ringctl that must succeed. Returns all its output.

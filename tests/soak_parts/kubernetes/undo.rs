@@ -3,9 +3,9 @@
 use ringd_testkit::{Instance, scratch, wait_until};
 use serde_json::json;
 
-use super::shop::{Shop, revision, run, try_run};
+use super::shop::{Shop, encryption_flag, revision, run, try_run};
 use crate::console::browser::Browser;
-use crate::console::common::{console_url, select};
+use crate::console::common::console_url;
 
 const DECLARED: &str = "deployments,services,secrets,persistentvolumeclaims,jobs,databases";
 
@@ -17,14 +17,7 @@ fn objects(shop: &Shop, namespace: &str) -> String {
 
 /// Waits until the garbage collector has seen all earlier writes, and then lists all kinds.
 fn assert_settled(shop: &Shop, namespace: &str) {
-    let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": "none", "uid": "none"});
-    let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});
-    let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-    wait_until("the namespace accepts objects", || {
-        matches!(shop.kubernetes.try_request("POST", &path, &orphan.to_string()), Some((201, _)))
-    });
-    shop.wait_until_deleted(&format!("{path}/orphan"));
-
+    shop.wait_for_collector(namespace);
     shop.wait_for_rollout(namespace);
     shop.kubectl(&format!(
         "get --all-namespaces {DECLARED},pods,replicasets,configmaps,serviceaccounts,endpointslices"
@@ -60,7 +53,7 @@ fn a_namespace_returns(shop: &Shop, store: &Instance) {
 
     let output = run(store, "restore --namespace shop --yes");
     assert!(
-        output.contains("before the last deletion") && output.contains("Deployment web creates it again"),
+        output.contains("before the last deletion") && output.contains("create   /registry/replicasets/shop/"),
         "{output}"
     );
     let debug = shop.kubernetes.get("/api/v1/namespaces/shop/pods/debug");
@@ -155,10 +148,9 @@ fn the_console_restores_a_namespace(shop: &Shop, store: &Instance) {
 
     let mut browser = Browser::start();
     browser.open(&format!("{}#/timeline?deleted=1&namespace=blog", console_url(store)));
-    select(&mut browser, "Secret blog/db");
-    browser.click("Undo…");
-    browser.click("Restore 9 keys");
-    browser.wait_for_text("Restored 9 keys.");
+    browser.click("Undo the deletion of Namespace blog");
+    browser.click("Restore 13 keys");
+    browser.wait_for_text("Restored 13 keys.");
     browser.assert_clean(&store.server_url());
 
     assert_settled(shop, "blog");
@@ -170,14 +162,7 @@ fn the_console_restores_a_namespace(shop: &Shop, store: &Instance) {
 fn a_secret_returns_only_with_its_encryption_key() {
     let (store, directory) = (Instance::new(), scratch());
     let _server = store.start();
-    let start = |names: &[&str]| {
-        let keys = Vec::from_iter(names.iter().map(|name| json!({"name": name, "secret": format!("{name:A<43}=")})));
-        let resources = json!([{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}]}]);
-        let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
-        let path = directory.path().join("encryption.json");
-        std::fs::write(&path, config.to_string()).expect("a scratch file");
-        Shop::start(&store, &[&format!("--encryption-provider-config={}", path.display())])
-    };
+    let start = |names: &[&str]| Shop::start(&store, &[&encryption_flag(directory.path(), names)]);
     let (restore, list) = ("restore /registry/secrets/default/db", "get secrets --all-namespaces --output name");
 
     let shop = start(&["key1"]);
