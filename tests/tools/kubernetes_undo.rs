@@ -263,6 +263,7 @@ fn live_objects_are_not_rolled_back() {
     ] {
         assert_has(&output, expected);
     }
+    assert_lacks(&output, "f:");
     assert_has(&shop.fail(&format!("restore {WEB} --at {at}")), "--yaml");
     assert_eq!(live.map(|key| shop.get(key)), before);
 
