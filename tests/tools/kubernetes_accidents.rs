@@ -189,6 +189,21 @@ fn owners_in_a_cycle_return() {
     assert_eq!((store.owners(SECRET), store.revision(SECRET)), (2, store.revision(DATABASE)));
 }
 
+/// Each of these keys is also the key of the next one's Namespace.
+#[test]
+fn nested_roots_do_not_exhaust_the_stack() {
+    let test = ToolTest::new();
+    let store = Store::new(&test, "/");
+    let metadata = json!({"name": "namespaces", "namespace": "namespaces", "uid": "1"});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata}).to_string();
+    (1..=1500).for_each(|depth| store.put(&format!("{}namespaces/namespaces", "jobs/".repeat(depth)), job.clone()));
+    let at = store.now();
+    store.api.run("del --prefix /");
+
+    let (page, _) = history(&test.instance, &format!("/history/at?undo=true&api=3&key=/&prefix=true&at={at}&limit=1"));
+    assert_eq!(page.len(), 1);
+}
+
 #[test]
 fn a_rescued_claim_keeps_only_the_owners_that_stay() {
     let test = ToolTest::new();

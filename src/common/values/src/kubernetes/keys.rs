@@ -1,6 +1,6 @@
 //! The keys under which a kube-apiserver stores objects: `ROOT/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
 //!
-//! The root is the `--etcd-prefix` of the kube-apiserver, and can have any number of directories. So a key has up to four
+//! The root is the `--etcd-prefix` of the kube-apiserver, and can have several directories. So a key has up to four
 //! *readings*, and its object says which one is right. That needs no other key, and so also works for a part of a log.
 
 use std::collections::BTreeSet;
@@ -13,6 +13,8 @@ use super::text;
 
 /// The default of `--etcd-prefix`.
 pub(crate) const ROOT: &str = "/registry/";
+/// Deeper keys aren't objects. The key of a container can also be an object in a shorter root, so this limits the rules' recursion.
+const DEPTH_MAX: usize = 24;
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
@@ -39,7 +41,7 @@ pub struct ObjectKey<'k> {
 impl<'k> ObjectKey<'k> {
     /// All ways to split a key. Those with shorter roots come first.
     pub fn readings(key: &'k [u8]) -> impl Iterator<Item = Self> {
-        let key = str::from_utf8(key).ok().filter(|key| key.starts_with('/'));
+        let key = str::from_utf8(key).ok().filter(|key| key.starts_with('/') && key.matches('/').count() <= DEPTH_MAX);
         [(true, true), (true, false), (false, true), (false, false)].into_iter().filter_map(
             move |(has_group, has_namespace)| {
                 let (path, name) = key?.rsplit_once('/')?;
