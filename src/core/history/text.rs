@@ -46,15 +46,21 @@ pub fn escape(bytes: &[u8], quoted: bool) -> String {
 /// Formats a value, in quotes if it is empty, contains a space, or needs escaping.
 #[must_use]
 pub fn shown_value(bytes: &[u8]) -> String {
-    let text = escape(bytes, true);
-    let is_word = text.len() == bytes.len() + 2 && !bytes.is_empty() && !bytes.contains(&b' ');
-    if is_word { text[1..text.len() - 1].to_owned() } else { text }
+    escape(bytes, !is_word(bytes))
+}
+
+fn is_word(bytes: &[u8]) -> bool {
+    // Without an early exit, the loop for ASCII is vectorized.
+    let is_plain = |byte: &u8| *byte > b' ' && !matches!(byte, b'"' | b'\\' | 0x7f);
+    !bytes.is_empty()
+        && bytes.iter().fold(true, |all, byte| all & is_plain(byte))
+        && (bytes.is_ascii() || str::from_utf8(bytes).is_ok_and(|text| !text.contains(char::is_control)))
 }
 
 /// Like [`shown_value`], but long values are cut.
 #[must_use]
 pub fn short_value(bytes: &[u8]) -> String {
-    let text = shown_value(bytes);
+    let text = escape(&bytes[..bytes.len().min(char::MAX_LEN_UTF8 * (VALUE_CHARS_MAX + 1))], !is_word(bytes));
     match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
@@ -124,5 +130,16 @@ mod tests {
         assert_eq!(instant(UnixNanos::MAX), "2554-07-21T23:34:33.709551615Z");
         let at = UnixNanos::new(951_840_059_500_000_000);
         assert_eq!((seconds(at), time_of_day(at)), ("2000-02-29 16:00:59".to_owned(), "16:00:59.500".to_owned()));
+    }
+
+    #[test]
+    fn a_short_value_is_the_beginning_of_the_whole_one() {
+        for (end, quote) in [("", ""), ("é", ""), (" ", "\""), ("\\", "\""), ("\u{9b}", "\"")] {
+            let value = "🚀".repeat(200) + end;
+            assert_eq!(
+                short_value(value.as_bytes()),
+                format!("{quote}{}…", "🚀".repeat(VALUE_CHARS_MAX - quote.len()))
+            );
+        }
     }
 }
