@@ -3,6 +3,8 @@
 //!
 //! It may use `log::format`, and `archive::pieces` and `dir` for the names, the owner and the removal of files.
 
+#[doc(hidden)]
+pub mod damage;
 pub mod fallback;
 pub mod fs;
 pub mod medium;

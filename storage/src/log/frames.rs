@@ -105,6 +105,11 @@ impl<F: StoredFile> Frames<F> {
         (self.offset, self.wal_index, self.prev_crc) = (frame.end(), next, frame.header.crc);
     }
 
+    /// Makes a later frame of this segment the next one.
+    pub(super) const fn continue_at(&mut self, frame: &Frame) {
+        (self.offset, self.wal_index, self.prev_crc) = (frame.offset, frame.header.wal_index, frame.header.prev_crc);
+    }
+
     /// The next frame, without passing it.
     pub fn peek(&mut self) -> io::Result<Option<Frame>> {
         Ok(match self.segment.next(self.offset, self.wal_index, self.prev_crc)? {

@@ -10,6 +10,7 @@ use super::scan::OpenError;
 use super::verdict::{Reason, Rejection};
 use super::walk::{self, WalkError};
 use crate::ids::{RaftIndex, WalIndex};
+use crate::io::damage::DamageList;
 use crate::io::medium::Medium;
 use crate::step::Step;
 
@@ -20,19 +21,44 @@ pub struct LogReader<M: Medium> {
     frames: Frames<M::File>,
     /// The index of the next entry, for messages.
     raft: RaftIndex,
+    /// Set if damage is skipped.
+    damage: Option<DamageList>,
+    /// The number of times that damage was skipped.
+    skips: u64,
+    /// Whether the rest of the newest segment was searched for frames behind damage. A running node appends only valid ones.
+    is_end_checked: bool,
 }
 
 impl<M: Medium> LogReader<M> {
     /// Begins with the segment that has the entry after `covered`, or with the oldest segment.
     pub fn open(medium: M, covered: RaftIndex) -> Result<Self, WalkError> {
+        Self::open_with(medium, covered, None)
+    }
+
+    /// Like [`LogReader::open`]. With `damage`, the reader adds damaged frames and segments to that list, and skips them.
+    #[doc(hidden)]
+    pub fn open_with(medium: M, covered: RaftIndex, damage: Option<&DamageList>) -> Result<Self, WalkError> {
         let names = walk::names(&medium)?.segments;
-        let is_before = |name: &&String| parse_segment_name(name).is_some_and(|(_, first)| first <= covered.next());
-        let Some(name) = names.iter().rfind(is_before).or(names.first()) else {
-            return Err(WalkError::Empty(medium.path_of("").trim_end_matches('/').to_owned()));
-        };
-        let frames = open(&medium, name)?;
-        let raft = frames.segment.header().first_raft_index;
-        Ok(Self { name: name.clone(), medium, frames, raft })
+        let is_before = |name: &String| parse_segment_name(name).is_some_and(|(_, first)| first <= covered.next());
+        let (earlier, later) = names.split_at(names.iter().rposition(is_before).unwrap_or(0));
+
+        let mut failure = WalkError::Empty(medium.path_of("").trim_end_matches('/').to_owned());
+        for (skips, name) in (0..).zip(later.iter().chain(earlier.iter().rev())) {
+            match open(&medium, name) {
+                Ok(frames) => {
+                    let (raft, damage) = (frames.segment.header().first_raft_index, damage.cloned());
+                    return Ok(Self { name: name.clone(), medium, frames, raft, damage, skips, is_end_checked: false });
+                }
+                Err(error) => failure = tolerate(error, damage)?,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Rises whenever frames are skipped.
+    #[doc(hidden)]
+    pub const fn skips(&self) -> u64 {
+        self.skips
     }
 
     pub fn identity(&self) -> Identity {
@@ -49,6 +75,40 @@ impl<M: Medium> LogReader<M> {
     /// # Errors
     /// `NotFound` if the node has removed or recycled the segment, or the next one, while the log was read.
     pub fn read_frame(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<Step, WalkError> {
+        let result = match self.read_next(visit) {
+            Ok(Step::Done) if self.damage.is_some() && !self.is_end_checked => {
+                self.check_end().inspect(|()| self.is_end_checked = true).map(|()| Step::Done)
+            }
+            result => result,
+        };
+        result.or_else(|error| tolerate(error, self.damage.as_ref()).and_then(|_| self.skip_damage()))
+    }
+
+    /// Moves to the next valid frame. Is done if there is none.
+    fn skip_damage(&mut self) -> Result<Step, WalkError> {
+        self.skips += 1;
+        if let Ok(Some(frame)) = self.frames.after_damage() {
+            // The next frame is itself the damage if the disk has failed to read it.
+            match self.frames.peek() {
+                Ok(Some(next)) => self.frames.pass(&next),
+                _ => self.frames.continue_at(&frame),
+            }
+            return Ok(Step::More);
+        }
+
+        for name in walk::names(&self.medium)?.segments.into_iter().filter(|name| *name > self.name) {
+            match open(&self.medium, &name) {
+                Ok(frames) => {
+                    (self.name, self.frames) = (name, frames);
+                    return Ok(Step::More);
+                }
+                Err(error) => drop(tolerate(error, self.damage.as_ref())?),
+            }
+        }
+        Ok(Step::Done)
+    }
+
+    fn read_next(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<Step, WalkError> {
         loop {
             if self.take_frame(visit)? {
                 return Ok(Step::More);
@@ -144,6 +204,17 @@ impl<M: Medium> LogReader<M> {
 
     fn rejection(&self, offset: u64, reason: Reason) -> WalkError {
         Rejection::new(self.medium.path_of(&self.name), offset, self.frames.wal_index(), self.raft, reason).into()
+    }
+}
+
+/// Adds an error to the list if the error is damage. Fails with the error otherwise, and without a list.
+fn tolerate(error: WalkError, damage: Option<&DamageList>) -> Result<WalkError, WalkError> {
+    match (&error, damage) {
+        (WalkError::Refused(found), Some(damage)) if found.reason.is_damage() => {
+            damage.add(&found.file, found.offset, &found.reason);
+            Ok(error)
+        }
+        _ => Err(error),
     }
 }
 
