@@ -61,9 +61,9 @@ pub struct EtcdFileError {
 /// An open file. If the file ends with a hash, all of its content was checked.
 #[derive(Debug)]
 pub struct EtcdFile<F> {
-    bolt: BoltReader<F>,
+    pub(super) bolt: BoltReader<F>,
     /// The name and the value of each bucket.
-    buckets: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) buckets: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The SHA-256 hash of the pages.
     digest: [u8; 32],
     /// Whether etcd may have written to a log after this file: false for snapshots, and for ringctl's copies of them.
@@ -112,7 +112,7 @@ impl<F: StoredFile> EtcdFile<F> {
     /// Reads the whole file. With `is_hash_optional`, a file without a hash is accepted.
     pub fn read(file: F, is_hash_optional: bool) -> Result<Self, EtcdFault> {
         let length = file.len_bytes()?;
-        let has_hash = length % LENGTH_ALIGN_BYTES == HASH_BYTES;
+        let has_hash = ends_with_hash(length);
         let bytes = if has_hash { length - HASH_BYTES } else { length };
         let (mut hash, mut at) = (Sha256::new(), 0);
         while at < bytes {
@@ -149,7 +149,7 @@ impl<F: StoredFile> EtcdFile<F> {
         Self::of_pages(BoltReader::open(file, bytes)?, [0; 32], true)
     }
 
-    fn of_pages(bolt: BoltReader<F>, digest: [u8; 32], may_have_log: bool) -> Result<Self, EtcdFault> {
+    pub(super) fn of_pages(bolt: BoltReader<F>, digest: [u8; 32], may_have_log: bool) -> Result<Self, EtcdFault> {
         let mut buckets = BTreeMap::new();
         let mut items = bolt.buckets()?;
         while let Some(item) = items.next()? {
@@ -211,6 +211,11 @@ impl<F: StoredFile> EtcdFile<F> {
         }
         Ok(status)
     }
+}
+
+/// Whether a file with this length is a snapshot.
+pub(super) const fn ends_with_hash(length: u64) -> bool {
+    length % LENGTH_ALIGN_BYTES == HASH_BYTES
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -21,13 +21,13 @@ pub const DATABASE_NAME: &str = "db";
 /// snapshot.
 pub const COPY_END: &[u8] = b"\na copy of what ringd was given: the next start of it removes it\n";
 /// How many of a file's first bytes are examined.
-const START_BYTES: usize = 32;
+pub(super) const START_BYTES: usize = 32;
 
 /// There are files of etcd in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{file} was written by etcd. It is data of etcd, not damaged data of ringd, and was left unchanged. Until a \
-     takeover, use etcd's tools with it. To continue with this data, start ringd with etcd's flags, in a directory without \
+     takeover, use ringwal or etcd's tools with it. To continue with this data, start ringd with etcd's flags, in a directory without \
      files of another member. To copy only its v2 keys, start ringd with another --data-dir, and run \
      `ringctl import --dirs --hidden / --data-dir {}`.",
     data_dir(file)
@@ -44,7 +44,7 @@ fn data_dir(file: &Path) -> String {
 }
 
 /// Whether a file begins like etcd's log: with a length, and a record of type 4 with a checksum.
-fn begins_log(bytes: &[u8]) -> bool {
+pub(super) fn begins_log(bytes: &[u8]) -> bool {
     let Some((length, record)) = bytes.split_first_chunk::<8>() else { return false };
     // The highest byte is the length of the padding.
     let length = u64::from_le_bytes(*length) & (u64::MAX >> 8);
@@ -52,12 +52,12 @@ fn begins_log(bytes: &[u8]) -> bool {
 }
 
 /// Whether a file begins like a bbolt file: with a page header and the magic number.
-fn begins_database(bytes: &[u8]) -> bool {
+pub(super) fn begins_database(bytes: &[u8]) -> bool {
     bytes.get(16..20) == Some(&MAGIC.to_le_bytes())
 }
 
 /// Whether a file begins like a snapshot of etcd 2: with a checksum, and a message that begins with its first field.
-fn begins_snapshot(bytes: &[u8]) -> bool {
+pub(super) fn begins_snapshot(bytes: &[u8]) -> bool {
     let varint_length = |bytes: &[u8]| bytes.iter().take(10).position(|byte| byte & 0x80 == 0).map(|at| at + 1);
     let after_crc = bytes.strip_prefix(&[8]).and_then(|rest| rest.get(varint_length(rest)?..));
     let data = after_crc.and_then(|rest| rest.strip_prefix(&[18])).and_then(|rest| rest.get(varint_length(rest)?..));

@@ -27,7 +27,7 @@ use crate::payload::origin::BUMP_KEY;
 use crate::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 use crate::payload::v3_auth::{Access, AuthRecord, UserRecord};
 use crate::payload::{MemberRecord, StoreRecord};
-use crate::snapshot::{Publish, SnapshotError, SnapshotMeta, SnapshotWriter, SortedRuns, push_item};
+use crate::snapshot::{Publish, SnapshotError, SnapshotMeta, SnapshotWriter, SortedRuns, push_item, sorted_items};
 
 /// Items are passed to the writer in chunks of about this size.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -134,6 +134,22 @@ pub fn write_member_state<F: StoredFile, M: Medium>(
         import.auth(file)?;
         import.keys(file, progress)
     })
+}
+
+/// Snapshot items as keys and values, sorted.
+pub(super) type SortedItems = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The leases, users and roles of a file.
+pub(super) fn items_without_keys<F: StoredFile>(file: &EtcdFile<F>) -> Result<SortedItems, EtcdFault> {
+    let mut chunks = Vec::new();
+    let push = &mut |chunk| chunks.push(chunk);
+    let mut import = Import { chunk: Vec::new(), push, summary: ImportSummary::default(), is_same_cluster: true };
+    import.auth(file)?;
+    import.leases(file)?;
+
+    let last = import.chunk;
+    chunks.push(last);
+    Ok(sorted_items(chunks))
 }
 
 /// Sorts and publishes the items that `collect` adds.

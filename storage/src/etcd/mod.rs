@@ -1,6 +1,6 @@
 //! All of etcd's files. Its data directory ([`dir`]) is read, kept valid during a trial, and exchanged for ringd's files at the
 //! takeover. Its database and its snapshots are bbolt files, which `file` reads and `import` converts. "etcd's data directory" in
-//! `FORMAT.md` describes the files. All functions block.
+//! `FORMAT.md` describes the files. `inspect` reads them for tools, despite damage and a running etcd. All functions block.
 //!
 //! It may use `io`, `log`, `payload`, `snapshot` and `dir`.
 
@@ -21,6 +21,8 @@ pub mod foreign;
 pub mod hash;
 #[doc(hidden)]
 pub mod import;
+#[doc(hidden)]
+pub mod inspect;
 pub(crate) mod layout;
 mod locks;
 #[doc(hidden)]

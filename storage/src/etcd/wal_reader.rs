@@ -2,6 +2,8 @@
 //!
 //! Only records with a valid checksum are returned. The memory is that of the longest record.
 
+pub(super) mod records;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 

@@ -202,3 +202,12 @@ impl SortedChunks {
         }
     }
 }
+
+/// Copies the keys and values out of chunks.
+pub(crate) fn sorted_items(chunks: Vec<Vec<u8>>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let copy = |item: ChunkItem<'_>| match item.change {
+        Change::Put(value) => Some((item.key.to_vec(), value.to_vec())),
+        Change::Removed | Change::AllRemoved => None,
+    };
+    SortedChunks::new(chunks.into_iter().map(Chunk::from).collect(), false).items().filter_map(copy).collect()
+}

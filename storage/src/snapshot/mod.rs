@@ -27,6 +27,7 @@ mod runs;
 mod values;
 mod writer;
 
+pub(crate) use chunks::sorted_items;
 pub use chunks::{Chunk, Removal, push_item, push_removal, push_shared};
 pub use copy::copy_file;
 pub use finder::ItemFinder;

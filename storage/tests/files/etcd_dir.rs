@@ -10,9 +10,11 @@ use ringd_storage::etcd::bolt::Shape;
 use ringd_storage::etcd::bolt_writer::BoltWriter;
 use ringd_storage::etcd::dir::{DirError, EtcdDir, holds_etcd};
 use ringd_storage::etcd::exchange;
+use ringd_storage::etcd::inspect::{EtcdFiles, LogEntries};
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::{NewSnapshot, TrialFiles};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
+use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::log::record::{Entry, EntryKind};
@@ -346,4 +348,45 @@ fn a_trial_replaces_the_files_that_an_earlier_release_had_beside_member() {
 
     EtcdDir::open(data.path(), None).unwrap().begin_trial().unwrap();
     assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1);
+}
+
+/// The committed entries that a tool finds, and whether it reports damage.
+fn inspected(path: &Path) -> (Vec<Entry>, bool) {
+    let damage = DamageList::default();
+    let mut entries = LogEntries::new(&EtcdFiles::find(path, None).unwrap().expect("etcd's files"), &damage);
+    let found = Vec::from_iter(std::iter::from_fn(|| Some(entries.take(RaftIndex::ZERO).unwrap()?.entry)));
+    (found, !damage.is_empty())
+}
+
+#[test]
+fn a_flipped_bit_hides_few_entries_and_revives_no_replaced_one() {
+    let data = tempfile::tempdir().unwrap();
+    let (_directory, mut files) = begin(data.path(), None);
+    for (index, term, commit) in
+        [(1, 1, 0), (2, 1, 1), (3, 1, 1), (2, 2, 1), (3, 2, 2), (4, 2, 3), (5, 2, 4), (6, 2, 5), (7, 2, 5)]
+    {
+        files.append(&[entry(index, term, vec![b'x'; 9])], state(term, commit)).unwrap();
+    }
+    let (all, original, path) = (inspected(data.path()).0, written(data.path()), data.path().join("copy.wal"));
+    assert_eq!(Vec::from_iter(all.iter().map(|entry| entry.term.get())), [1, 2, 2, 2, 2]);
+
+    for bit in 0..8 * original.len() {
+        let mut bytes = original.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        fs::write(&path, bytes).unwrap();
+
+        let (found, is_damaged) = inspected(&path);
+        assert!(found.iter().all(|entry| all.contains(entry)), "bit {bit}: {found:?}");
+        assert!(found.len() + if is_damaged { 2 } else { 0 } >= all.len(), "bit {bit}: {found:?}");
+    }
+}
+
+#[test]
+fn a_tool_omits_the_entries_that_a_snapshot_has_replaced() {
+    let data = tempfile::tempdir().unwrap();
+    let (_directory, mut files) = begin(data.path(), None);
+    append(&mut files, 1..=5, 1, 2);
+    files.install_received(&mut new_snapshot(&files, 9, 2), state(2, 9)).unwrap();
+    append(&mut files, [10], 2, 10);
+    assert_eq!(Vec::from_iter(inspected(data.path()).0.iter().map(|entry| entry.index.get())), [1, 2, 10]);
 }
