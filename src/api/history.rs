@@ -4,12 +4,12 @@ use ringd_storage::ids::UnixNanos;
 use ringd_values::Secrets;
 use serde_json::json;
 
-use super::history_view::HistoryView;
 use super::v2::params::walk_pairs;
 use crate::core::history::replay::PointInTime;
 use crate::history::moment;
 use crate::history::past_keys::{KeyCursor, PageQuery, PastKeysQuery};
 use crate::history::search::{ApiSet, ChangeCursor, ChangeQuery};
+use crate::history::view::HistoryView;
 
 const LIMIT_DEFAULT: usize = 200;
 const LIMIT_MAX: usize = 1000;

@@ -9,7 +9,6 @@ pub mod erasure;
 pub mod go_json;
 pub mod health;
 pub mod history;
-pub(crate) mod history_view;
 pub mod json;
 pub mod peer_members;
 #[doc(hidden)]

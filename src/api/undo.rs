@@ -4,9 +4,9 @@ use ringd_storage::ids::UnixNanos;
 use serde_json::{Map, Value};
 
 use super::history::{self, HistoryRequest, decoded_pairs, parse_flag, parse_moment};
-use super::history_view::HistoryView;
 use crate::history::moment;
 use crate::history::undo::{PlanOptions, PlanView};
+use crate::history::view::HistoryView;
 
 /// The selection that contains all Kubernetes objects.
 const ALL_OBJECTS: [&[u8]; 3] = [b"key=/registry/", b"prefix=true", b"api=3"];

@@ -27,12 +27,12 @@ use ringd_storage::io::fallback;
 use ringd_storage::io::fs::FsMedium;
 
 use crate::api::history::HistoryRequest;
-use crate::api::history_view::HistoryView;
 use crate::core::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime};
 use crate::history::index::ChangeIndex;
 use crate::history::past_keys::{locate, read_past_keys_after};
 use crate::history::progress::LogProgress;
 use crate::history::search::ChangeSearch;
+use crate::history::view::HistoryView;
 use crate::shell::host::pace::pause_for_others;
 use crate::shell::host::raw;
 use index_thread::IndexThread;

@@ -9,7 +9,6 @@ use ringd_storage::dir::history_files::{self, SegmentFile, SnapshotFile, former_
 use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::{Identity, parse_segment_name};
-use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::prepare::Retired;
 use ringd_storage::snapshot::parse_snapshot_name;
 
@@ -180,7 +179,7 @@ impl HistoryJob {
         }
 
         let (segments, snapshots) = (SegmentFile::list(wal)?, SnapshotFile::list(snap, &self.known)?);
-        let first = LogReader::open(wal.clone(), RaftIndex::ZERO).ok().and_then(|log| first_entry(wal, &log).ok());
+        let first = first_entry(wal).ok();
         let is_complete = first == Some(RaftIndex::ZERO.next());
         let selection = self.rules.select(segments, is_complete, &snapshots);
 

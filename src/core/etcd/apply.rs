@@ -20,7 +20,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, ProposalId};
 
-pub(crate) use members::{check_change, follow_change};
+pub(crate) use members::{check_change, follow_change, replay_change};
 pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
@@ -228,10 +228,7 @@ pub fn replay_v2(state: &mut State, entry: &Entry) -> Result<(), String> {
     let State { store, auth, members, origin, .. } = state;
     if let Some(change) = EtcdChange::of(entry) {
         let change = change.map_err(|error| error.to_string())?;
-        if check_change(&change, members, 1).is_ok() {
-            members::apply(&change, members);
-            members::bump(&change, store);
-        }
+        replay_change(&change, members, store).ok();
         return Ok(());
     }
 

@@ -126,7 +126,7 @@ impl Import {
         } else if !store.is_empty() {
             let saved = parse_store(store)?;
             load_cluster(&saved, &mut state)?;
-            state.store = load_keys(saved)?;
+            state.store = load_keys(saved, &StoreOptions::default())?;
         } else if snapshot.index > RaftIndex::ZERO {
             let index = snapshot.index;
             return Err(damaged(format_args!("the .snap file for entry {index}, which has the members, is missing")));
@@ -272,16 +272,20 @@ impl Import {
 
 /// Reads only the keys of the v2 API, for `ringctl import`. Whatever else it can't read in etcd's files is left out.
 #[doc(hidden)]
-pub struct V2Keys(State);
+pub struct V2Keys(pub(crate) State);
 
 impl V2Keys {
     /// `store` is the JSON of the v2 store, if etcd has saved it.
     pub fn new(store: Option<&[u8]>) -> Result<Self, String> {
-        let mut state = State::empty(&StoreOptions::default());
+        Self::with_options(store, &StoreOptions::default())
+    }
+
+    pub(crate) fn with_options(store: Option<&[u8]>, options: &StoreOptions) -> Result<Self, String> {
+        let mut state = State::empty(options);
         if let Some(saved) = store.map(parse_store).transpose()? {
             // The members only decide which of their changes take an index.
             load_cluster(&saved, &mut state).ok();
-            state.store = load_keys(saved)?;
+            state.store = load_keys(saved, options)?;
         }
         Ok(Self(state))
     }
@@ -334,7 +338,7 @@ fn parse_id(hex: &[u8]) -> Option<MemberId> {
 }
 
 /// Adds a member, or a part of it: the v2 store has two nodes for each member.
-fn add_attributes(members: &mut Membership, id: &[u8], json: &[u8]) -> Option<()> {
+pub(crate) fn add_attributes(members: &mut Membership, id: &[u8], json: &[u8]) -> Option<()> {
     #[derive(Deserialize)]
     struct Attributes {
         name: Option<String>,
@@ -401,12 +405,12 @@ fn load_item(loader: &mut Loader, class: ItemClass, rest: &[u8], record: &impl S
     loader.item(&[&[class as u8], rest].concat(), &value).map(drop).map_err(damaged)
 }
 
-fn load_keys(SavedStore { index, nodes, events, stats }: SavedStore) -> Result<Store, String> {
+fn load_keys(SavedStore { index, nodes, events, stats }: SavedStore, options: &StoreOptions) -> Result<Store, String> {
     if index.get() >= V2_INDEX_LIMIT {
         return Err(damaged("the index of its v2 store is too large"));
     }
 
-    let mut loader = Loader::new(&StoreOptions::default());
+    let mut loader = Loader::new(options);
     let stats = COUNTER_NAMES.map(|name| stats.get(name).map_or(0, |count| V2_INDEX_LIMIT.min(*count))).to_vec();
     let record = StoreRecord { index, cluster_version: "", stats, expiry_seq: etcd_expiry_seq(index.next(), 0) };
     load_item(&mut loader, ItemClass::Store, &[], &record)?;

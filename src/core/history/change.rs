@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 
 use crate::cluster::membership::Membership;
-use crate::history::replay::ReplayedEntry;
+use crate::history::replay::{Basis, Certainty, ReplayedEntry, deleted_ranges};
 use crate::outcome::compat::ProposalOutcome;
 use crate::v2::{Action, NodeView};
-use crate::v3::Body;
+use crate::v3::{Body, KeyValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_storage::ids::{LeaseId, MemberId, UnixNanos};
@@ -26,6 +26,12 @@ use super::text::instant;
 
 /// The fields that stand for a damaged new and previous value.
 const DAMAGE_MARKS: [&str; 2] = ["valueDamaged", "prevValueDamaged"];
+/// The fields that stand for a new and a previous value that the files don't have.
+#[doc(hidden)]
+pub const UNKNOWN_MARKS: [&str; 2] = ["valueUnknown", "prevValueUnknown"];
+/// The fields that mark a change which was only requested, and one whose request may well have failed.
+#[doc(hidden)]
+pub const REQUEST_MARKS: [&str; 2] = ["request", "undecided"];
 /// The field with which a search marks a [restore](LoggedChange::is_restore).
 #[doc(hidden)]
 pub const RESTORED: &str = "restored";
@@ -117,6 +123,13 @@ impl<'s> LoggedChange<'s> {
         DAMAGE_MARKS.iter().any(|mark| self.details.contains_key(*mark))
     }
 
+    /// Whether a value is damaged or unknown. A comparison of the values would look like a creation or a deletion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_value(&self) -> bool {
+        self.has_damaged_value() || UNKNOWN_MARKS.iter().any(|mark| self.details.contains_key(*mark))
+    }
+
     /// Whether ringctl or the console has written an object that a kube-apiserver had stored. Its field managers had no part in that.
     #[doc(hidden)]
     #[must_use]
@@ -125,6 +138,17 @@ impl<'s> LoggedChange<'s> {
         self.api == Some(ApiVersion::V3)
             && ["ringctl/", "Mozilla/"].iter().any(|name| context.client.program.starts_with(name))
             && object().is_some_and(|object| object.is_opaque() || object.has_uid())
+    }
+
+    /// The state before this change of `step`, as `--at` accepts it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn moment_before(&self, step: &ReplayedEntry) -> String {
+        match self.position {
+            HistoryPosition::Index(index) => (index - 1).to_string(),
+            HistoryPosition::Revision(revision) => format!("rev:{}", revision - 1),
+            HistoryPosition::Nowhere => format!("raft:{}", step.index().get() - 1),
+        }
     }
 
     /// All fields as a JSON object.
@@ -166,8 +190,11 @@ impl<'s> LoggedChange<'s> {
             put("lease", format!("{:016x}", lease.get()).into());
         }
         self.details.iter().for_each(|(name, value)| put(name, value.clone()));
-        put("raft", context.raft.into());
-        put("term", context.term.into());
+        // A change from etcd's database may have no entry.
+        if context.raft > 0 {
+            put("raft", context.raft.into());
+            put("term", context.term.into());
+        }
         if let Some(id) = context.member {
             put("member", member_name(id, members).into());
         }
@@ -265,7 +292,12 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
     };
 
     for event in &step.done.changes {
-        let (now, prev) = (event.kv.parts(), event.prev.as_ref());
+        let (now, prev) =
+            (event.kv.parts(), event.prev.as_ref().filter(|prev| Certainty::of(prev) < Certainty::Undecided));
+        let is_known = Certainty::of(&event.kv) < Certainty::Unknown;
+        let mut details = damage(is_known && !event.kv.is_in_memory(), !prev.is_none_or(KeyValue::is_in_memory));
+        details.extend(marks(UNKNOWN_MARKS, [!is_known, prev.is_none() && event.prev.is_some()]));
+
         let action = match write {
             Some(Write::LeaseExpire { .. }) => "expire",
             _ if event.deleted => "delete",
@@ -274,7 +306,7 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         changes.push(LoggedChange {
             value: (!event.deleted && event.kv.is_in_memory()).then_some(now.value),
             before: prev.filter(|prev| prev.is_in_memory()).map(|prev| prev.parts().value.into()),
-            details: damage(!event.kv.is_in_memory(), prev.is_some_and(|prev| !prev.is_in_memory())),
+            details,
             removes: event.deleted,
             lease: Some(now.lease).filter(|lease| *lease != LeaseId::NONE),
             ..LoggedChange::new(
@@ -285,13 +317,19 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
             )
         });
     }
-    let refused = rejection(step.done.outcome.as_ref(), changes.is_empty());
+
+    let is_request = matches!(step.basis, Basis::Request { .. });
+    let refused = match step.basis {
+        Basis::Refusal(why) => Some((None, why.to_owned())),
+        _ => rejection(step.done.outcome.as_ref(), changes.is_empty()),
+    };
     match (command, refused) {
-        (Some(Command::Keys(write)), Some(refused)) => {
+        (Some(Command::Keys(write)), refused) if refused.is_some() || is_request => {
             changes.push(LoggedChange {
                 value: Some(write.value).filter(|value| !value.is_empty()),
                 is_dir: write.dir,
-                refused: Some(refused),
+                removes: is_request && write.method == WriteMethod::Delete,
+                refused,
                 ..LoggedChange::new(Some(ApiVersion::V2), HistoryPosition::Nowhere, requested_action(write), write.path)
             });
         }
@@ -304,13 +342,30 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         }
         (_, refused) => changes.extend(change_without_key(step, command, refused)),
     }
+
+    if let Basis::Request { is_decided } = step.basis {
+        // The range may also have keys that the files don't know.
+        changes.extend(write.into_iter().flat_map(deleted_ranges).map(|range| {
+            let mut change =
+                LoggedChange::new(Some(ApiVersion::V3), HistoryPosition::Nowhere, "delete-range", range.key);
+            put_text(&mut change.details, "rangeEnd", range.end);
+            LoggedChange { removes: true, ..change }
+        }));
+        for change in &mut changes {
+            change.position = HistoryPosition::Nowhere;
+            change.details.extend(marks(REQUEST_MARKS, [true, !is_decided]));
+        }
+    }
     changes
+}
+
+fn marks(names: [&str; 2], are_set: [bool; 2]) -> impl Iterator<Item = (String, Value)> {
+    names.into_iter().zip(are_set).filter(|(_, is_set)| *is_set).map(|(name, _)| (name.to_owned(), true.into()))
 }
 
 /// The details of a change whose new or previous value couldn't be read from its snapshot.
 pub(super) fn damage(is_damaged: bool, was_damaged: bool) -> Map<String, Value> {
-    let marks = DAMAGE_MARKS.into_iter().zip([is_damaged, was_damaged]);
-    marks.filter(|(_, is_set)| *is_set).map(|(name, _)| (name.to_owned(), true.into())).collect()
+    marks(DAMAGE_MARKS, [is_damaged, was_damaged]).collect()
 }
 
 /// The action of the event that this write would have caused.

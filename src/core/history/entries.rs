@@ -4,14 +4,17 @@ use std::borrow::Cow;
 
 use crate::state::machine::Machine;
 use crate::v2::NodeRef;
-use crate::v3::{Body, KeyValue};
+use crate::v3::KeyValue;
 use ringd_storage::ids::LeaseId;
-use ringd_storage::payload::v3::Range;
+use ringd_storage::payload::v3::KeyRange;
 use serde_json::{Map, Value};
 
 use super::change::{ApiVersion, HistoryPosition, put_text};
-use super::select::with_prefix_range;
+use super::select::prefix_end;
 use super::text::{escape, instant};
+
+/// Number of v3 keys that are looked up at a time.
+const PAGE_KEYS: usize = 1024;
 
 /// A key of either API, or a directory of the v2 API.
 pub enum KeyEntry<'m> {
@@ -117,6 +120,17 @@ pub fn path_of(key: &str) -> &[u8] {
 
 /// Lists the v2 key `key` or the content of the v2 directory `key`, and the v3 keys that begin with `key`, sorted by key.
 pub fn below<'m>(machine: &'m Machine, key: &str, api: Option<ApiVersion>, is_recursive: bool) -> Vec<KeyEntry<'m>> {
+    each_below(machine, key, api, is_recursive).collect()
+}
+
+/// Like [`below`], with less memory for each v3 key.
+#[doc(hidden)]
+pub fn each_below<'m>(
+    machine: &'m Machine,
+    key: &str,
+    api: Option<ApiVersion>,
+    is_recursive: bool,
+) -> impl Iterator<Item = KeyEntry<'m>> + use<'m> {
     let mut found = Vec::new();
     if api != Some(ApiVersion::V3)
         && let Ok(node) = machine.store.lookup(path_of(key))
@@ -135,14 +149,23 @@ pub fn below<'m>(machine: &'m Machine, key: &str, api: Option<ApiVersion>, is_re
         }
     }
 
-    if api != Some(ApiVersion::V2) {
-        // `/` selects all v3 keys.
-        let prefix = if key == "/" { "" } else { key };
-        let read = with_prefix_range(prefix.as_bytes(), |range| machine.mvcc.range(&Range::new(range)));
-        if let Ok(Body::Range(result)) = read.map(|response| response.body) {
-            found.extend(result.kvs.into_iter().map(KeyEntry::V3));
-        }
-    }
-    found.sort_unstable_by(|one, other| (one.key(), one.api()).cmp(&(other.key(), other.api())));
-    found
+    found.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+
+    // `/` selects all v3 keys.
+    let prefix = if key == "/" { "" } else { key }.as_bytes();
+    let (mut from, end) = ((api != Some(ApiVersion::V2)).then(|| prefix.to_vec()), prefix_end(prefix));
+    let pages = std::iter::from_fn(move || {
+        let mut page = Vec::new();
+        machine.mvcc.visit_at(&KeyRange { key: &from.take()?, end: &end }, machine.mvcc.revision(), |kv| {
+            page.push(KeyEntry::V3(kv.clone()));
+            page.len() < PAGE_KEYS
+        });
+        from = page.last().map(|last| [last.key(), b"\0"].concat());
+        Some(page)
+    });
+
+    let (mut v2, mut v3) = (found.into_iter().peekable(), pages.flatten().peekable());
+    std::iter::from_fn(move || {
+        v2.next_if(|node| v3.peek().is_none_or(|kv| node.key() <= kv.key())).or_else(|| v3.next())
+    })
 }

@@ -27,5 +27,7 @@ pub mod search;
 pub mod select;
 pub mod text;
 pub mod undo;
+#[doc(hidden)]
+pub mod view;
 
 pub use crate::compat::pace;

@@ -16,7 +16,7 @@ use super::search::{
     ApiSet, RESPONSE_BYTES_MAX, current_position, is_itself, new_object, open_before, position, put_beginning, to_line,
 };
 use super::select::with_prefix_range;
-use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
+use crate::history::replay::{History, HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
 use crate::state::machine::Machine;
 use crate::v2::NodeRef;
 use crate::v3::KeyValue;
@@ -146,7 +146,7 @@ pub fn locate(
 
 /// A state that has the keys of an earlier moment.
 pub(super) struct PastState {
-    pub history: LogHistory<FsMedium>,
+    pub history: Box<dyn History>,
     /// The requested APIs whose keys are known.
     pub apis: ApiSet,
     /// The revision at which v3 keys are read.
@@ -166,13 +166,13 @@ impl PastState {
         match replay_until(&mut history, bounds, query.at, is_wanted) {
             Ok(time) => {
                 let at = current_position(&mut history, time);
-                Ok(Self { history, apis: query.apis, revision: at.revision, at: position(&at) })
+                Ok(Self { history: Box::new(history), apis: query.apis, revision: at.revision, at: position(&at) })
             }
             // The log lacks the moment, but the snapshot after it has all revisions since the last compaction.
             Err(error @ (HistoryError::Before(_) | HistoryError::Missed(_))) if query.apis.v3 => {
                 let revision = history.replay().kept_revision(query.at).ok_or(error)?;
                 let at = json!({"revision": revision.get()});
-                Ok(Self { history, apis: ApiSet { v2: false, v3: true }, revision, at })
+                Ok(Self { history: Box::new(history), apis: ApiSet { v2: false, v3: true }, revision, at })
             }
             Err(error) => Err(error),
         }

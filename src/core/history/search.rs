@@ -5,6 +5,7 @@
 mod accidents;
 mod beginning;
 mod compat;
+mod feed;
 mod follower;
 mod indexed;
 mod lines;
@@ -16,6 +17,8 @@ use serde_json::{Map, Value, json};
 
 pub use beginning::open_before;
 pub(crate) use beginning::{beginning, open_with_dirs};
+#[doc(hidden)]
+pub use feed::Feed;
 pub use follower::{ChangeFollower, LineSink, catch_up};
 pub use indexed::IndexStop;
 pub use lines::ChangeView;
@@ -216,7 +219,7 @@ impl ChangeSearch {
         let line = self.lines.kept_line(loaded);
         let (mut is_counted, bytes) = (line.is_some(), line.as_ref().map_or(0, Vec::len));
         match &mut self.accidents {
-            Some(accidents) => is_counted &= accidents.add(loaded, line),
+            Some(accidents) => is_counted &= accidents.add(&loaded.change(), &loaded.context(), line),
             None => self.found.extend(line),
         }
 

@@ -32,6 +32,11 @@ impl FilesInUse {
         }
     }
 
+    /// For a key space whose files are never closed.
+    pub(super) fn forget_shared(&mut self) {
+        self.shared.clear();
+    }
+
     /// Whether no version has its value in a file.
     pub(super) fn is_empty(&self) -> bool {
         self.versions.is_empty()

@@ -12,6 +12,7 @@
 //! | `lease`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `etcd` | the rules for etcd's entries |
+//! | `record` | versions from etcd's database, and from requests with unknown results |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
@@ -56,6 +57,7 @@ mod placement;
 mod progress;
 mod queues;
 mod range;
+mod record;
 #[doc(hidden)]
 pub mod request;
 mod response;
@@ -92,6 +94,7 @@ pub use pinned::{PinnedRange, PinnedReader};
 pub use range::RangeReader;
 pub use response::{Body, RangeResult, Rejection, Response};
 pub use txn::TxnReader;
+pub(crate) use txn::compares;
 pub use watch::{Event, WatchRead, WatchRequest, WatcherId, Woken};
 pub use write::growth_max;
 

@@ -318,7 +318,7 @@ fn compares_version(compare: &Compare<'_>, kv: &KeyValue, needed: &mut NeededVal
     needed.get(kv).map(|whole| compares(compare, &whole.parts()))
 }
 
-fn compares(compare: &Compare<'_>, parts: &Parts<'_>) -> bool {
+pub(crate) fn compares(compare: &Compare<'_>, parts: &Parts<'_>) -> bool {
     let order = match compare.operand {
         Operand::Version(version) => (parts.version as i64).cmp(&version),
         Operand::CreateRevision(revision) => (parts.create_revision.get() as i64).cmp(&revision),

@@ -62,7 +62,19 @@ pub(crate) fn check_change(
     }
 }
 
-pub(super) fn apply(change: &EtcdChange, members: &mut Membership) {
+/// Applies a change without raft's configuration.
+pub(crate) fn replay_change(
+    change: &EtcdChange,
+    members: &mut Membership,
+    store: &mut Store,
+) -> Result<(), MemberRejection> {
+    check_change(change, members, 1)?;
+    apply(change, members);
+    bump(change, store);
+    Ok(())
+}
+
+fn apply(change: &EtcdChange, members: &mut Membership) {
     let member = &change.member;
     match change.kind {
         ChangeKind::Add => {
@@ -81,7 +93,7 @@ pub(super) fn apply(change: &EtcdChange, members: &mut Membership) {
 }
 
 /// Takes the indexes of a valid change in the v2 store. A removal deletes one key and creates another.
-pub(super) fn bump(change: &EtcdChange, store: &mut Store) {
+fn bump(change: &EtcdChange, store: &mut Store) {
     store.bump(UnixNanos::ZERO);
     if change.kind == ChangeKind::Remove {
         store.bump(UnixNanos::ZERO);

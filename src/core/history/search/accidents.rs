@@ -10,8 +10,7 @@ use ringd_values::objects::{Object, has_deletion_begun};
 use serde_json::{Map, Value, json};
 
 use super::to_line;
-use crate::history::change::{ApiVersion, HistoryPosition};
-use crate::history::index::LoadedChange;
+use crate::history::change::{ApiVersion, EntryContext, HistoryPosition, LoggedChange};
 
 /// The longest pause between the deletions of one command.
 const PAUSE_NANOS: u64 = 1_000_000_000;
@@ -39,17 +38,59 @@ enum Class {
     Encrypted,
 }
 
-struct Change {
+/// The prefix and the number of a change's moment.
+type Moment = (&'static str, u64);
+
+pub(super) struct Change {
     line: Option<Vec<u8>>,
     effect: Effect,
     class: Class,
-    position: HistoryPosition,
+    position: Moment,
     at: Option<UnixNanos>,
     /// The root of an object, or the client of another key.
     party: String,
     /// See [`Object::ids`] and [`Object::causes`].
     ids: Vec<Vec<u8>>,
     causes: Vec<Vec<u8>>,
+    /// The key of an object that may hide its mark.
+    opaque_key: Option<Vec<u8>>,
+    existed: bool,
+    removes: bool,
+}
+
+impl Change {
+    /// `None` if the change has no line, and can't affect another one.
+    pub fn new(logged: &LoggedChange<'_>, context: &EntryContext<'_>, line: Option<Vec<u8>>) -> Option<Self> {
+        let (before, after) = (logged.before.as_deref(), logged.value);
+        let object = after
+            .or(before)
+            .filter(|_| logged.api == Some(ApiVersion::V3))
+            .and_then(|value| Object::read(&logged.key, value));
+        if line.is_none() && object.as_ref().is_none_or(Object::is_transient) {
+            return None;
+        }
+
+        let class = object.as_ref().map_or(Class::Plain, class_of);
+        let is_marked = |value: Option<&[u8]>| class != Class::Plain && value.is_some_and(has_deletion_begun);
+        let effect = match logged.removes && logged.action != "expire" || is_marked(after) {
+            true if is_marked(before) => Effect::Continues,
+            true => Effect::Begins,
+            false => Effect::None,
+        };
+        let position = match logged.position {
+            HistoryPosition::Index(index) => ("", index),
+            HistoryPosition::Revision(revision) => ("rev:", revision),
+            HistoryPosition::Nowhere => ("raft:", context.raft),
+        };
+
+        let opaque_key = object.as_ref().is_some_and(Object::may_hide_mark).then(|| logged.key.to_vec());
+        let (party, ids, causes) = match object {
+            Some(object) => (object.key.root.to_owned(), object.ids(), object.causes()),
+            None => (format!("{:?}", (logged.api, context.user, context.client.address)), Vec::new(), Vec::new()),
+        };
+        let (at, existed, removes) = (context.at, before.is_some(), logged.removes);
+        Some(Self { line, effect, class, position, at, party, ids, causes, opaque_key, existed, removes })
+    }
 }
 
 /// The changes of a page, the newest one first.
@@ -66,56 +107,34 @@ pub(super) struct Accidents {
 
 impl Accidents {
     /// Adds an older change. Returns false if its line will probably be folded.
-    pub fn add(&mut self, loaded: &LoadedChange, line: Option<Vec<u8>>) -> bool {
-        let (logged, context) = (loaded.change(), loaded.context());
-        let (before, after) = (logged.before.as_deref(), logged.value);
-        let object = after
-            .or(before)
-            .filter(|_| logged.api == Some(ApiVersion::V3))
-            .and_then(|value| Object::read(&logged.key, value));
+    pub fn add(&mut self, logged: &LoggedChange<'_>, context: &EntryContext<'_>, line: Option<Vec<u8>>) -> bool {
         self.reached = context.at;
-        if line.is_none() && object.as_ref().is_none_or(Object::is_transient) {
-            return false;
-        }
+        Change::new(logged, context, line).is_some_and(|change| self.push(change))
+    }
 
+    pub fn push(&mut self, mut change: Change) -> bool {
         let newer = self.deletion.map(|newer| &self.changes[newer]);
-        let precedes_deletion = newer
-            .is_some_and(|newer| newer.position == logged.position || is_within(PAUSE_NANOS, context.at, newer.at));
-        let class = object.as_ref().map_or(Class::Plain, class_of);
-        let is_marked = |value: Option<&[u8]>| class != Class::Plain && value.is_some_and(has_deletion_begun);
-        let effect = match logged.removes && logged.action != "expire" || is_marked(after) {
-            true if is_marked(before) => Effect::Continues,
-            true => Effect::Begins,
-            // The mark of an encrypted object can't be seen.
-            false if before.is_some() && precedes_deletion && self.removed.contains(&*logged.key) => Effect::Begins,
-            false => Effect::None,
-        };
+        let precedes_deletion =
+            newer.is_some_and(|newer| newer.position == change.position || is_within(PAUSE_NANOS, change.at, newer.at));
 
-        if logged.removes && object.as_ref().is_some_and(Object::may_hide_mark) {
-            self.removed.insert(logged.key.to_vec());
-        } else if effect == Effect::None {
-            self.removed.remove(&*logged.key);
+        // The mark of an encrypted object can't be seen.
+        match change.opaque_key.take() {
+            Some(key) if change.removes => _ = self.removed.insert(key),
+            Some(key) if change.existed && precedes_deletion && self.removed.contains(&key) => {
+                change.effect = Effect::Begins
+            }
+            Some(key) => _ = self.removed.remove(&key),
+            None => {}
         }
-        if effect == Effect::Begins && line.is_some() {
+
+        let begins = change.effect == Effect::Begins;
+        if begins && change.line.is_some() {
             self.deletion = Some(self.changes.len());
         }
 
-        let (party, ids, causes) = match object {
-            Some(object) => (object.key.root.to_owned(), object.ids(), object.causes()),
-            None => (format!("{:?}", (logged.api, context.user, context.client.address)), Vec::new(), Vec::new()),
-        };
-        let is_short = line.as_ref().is_none_or(|line| line.len() <= FOLDED_LINE_BYTES_MAX);
-        self.changes.push(Change {
-            line,
-            effect,
-            class,
-            position: logged.position,
-            at: context.at,
-            party,
-            ids,
-            causes,
-        });
-        !(effect == Effect::Begins && precedes_deletion && is_short)
+        let is_short = change.line.as_ref().is_none_or(|line| line.len() <= FOLDED_LINE_BYTES_MAX);
+        self.changes.push(change);
+        !(begins && precedes_deletion && is_short)
     }
 
     /// Whether older changes may belong to an accident of this page.
@@ -167,8 +186,8 @@ struct Accident {
     /// The class of its first key.
     class: Class,
     count: usize,
-    since: HistoryPosition,
-    until: HistoryPosition,
+    since: Moment,
+    until: Moment,
     /// The time of the last deletion that somebody has asked for, and of the last one at all.
     asked_at: Option<UnixNanos>,
     active_at: Option<UnixNanos>,
@@ -189,11 +208,7 @@ impl Accident {
     }
 
     fn describe(&self, line: &[u8]) -> Vec<u8> {
-        let [since, until] = [self.since, self.until].map(|position| match position {
-            HistoryPosition::Index(index) => index.to_string(),
-            HistoryPosition::Revision(revision) => format!("rev:{revision}"),
-            HistoryPosition::Nowhere => unreachable!("a deletion changes a key"),
-        });
+        let [since, until] = [self.since, self.until].map(|(prefix, number)| format!("{prefix}{number}"));
         let intent = match (self.count, self.class) {
             (1, _) => "deleted".to_owned(),
             (count, Class::Plain) => format!("deleted, {count} keys"),

@@ -45,7 +45,7 @@ impl ChangeFollower {
             _ => self.selection(replay)?,
         };
         if selection.may_match(step) {
-            read_values(replay, step);
+            replay.read_values(step);
             let context = entry_context(step);
             let has_user = self.lines.query.user.as_ref().is_none_or(|user| user == context.user);
 
@@ -69,20 +69,5 @@ impl ChangeFollower {
         let mut selection = KeySelection::one(&self.lines.query.key, self.lines.query.is_prefix);
         selection.load_current(replay).map_err(HistoryError::State)?;
         Ok(selection)
-    }
-}
-
-/// Reads the values that are in snapshots. A change is also shown if a value is damaged.
-fn read_values(replay: &Replay, step: &mut ReplayedEntry) {
-    for kv in step.done.changes.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev)) {
-        if let Ok(whole) = replay.with_value(kv) {
-            *kv = whole;
-        }
-    }
-
-    for event in &mut step.done.events {
-        if let Ok(whole) = event.complete(|version| replay.with_value(version)) {
-            *event = whole;
-        }
     }
 }

@@ -97,12 +97,20 @@ impl ChangeLines {
 
     /// Like [`ChangeLines::load_line`], for a change with its values.
     pub fn kept_line(&self, loaded: &LoadedChange) -> Option<Vec<u8>> {
-        let (mut change, context) = (loaded.change(), loaded.context());
+        self.line_if_kept(loaded.change(), loaded.context(), loaded.members())
+    }
+
+    pub fn line_if_kept(
+        &self,
+        mut change: LoggedChange<'_>,
+        context: EntryContext<'_>,
+        members: &Membership,
+    ) -> Option<Vec<u8>> {
         if change.is_restore(&context) {
             change.details.insert(RESTORED.to_owned(), true.into());
         }
         let is_kept = self.view.as_ref().is_none_or(|view| view.keeps(&change));
-        is_kept.then(|| self.line(&change, context, loaded.members()))
+        is_kept.then(|| self.line(&change, context, members))
     }
 
     /// Formats a selected change.

@@ -10,7 +10,7 @@ use super::selection::Selection;
 use super::{CurrentKey, PastPage, Present};
 use crate::history::change::{ApiVersion, put_text};
 use crate::history::past_keys::KeyCursor;
-use crate::history::replay::{HistoryError, IsWanted};
+use crate::history::replay::{Certainty, HistoryError, IsWanted};
 use crate::history::search::{RESPONSE_BYTES_MAX, new_object};
 
 /// Approximate limit for the size of a page. It exceeds that of other responses, because each page loads two states.
@@ -188,7 +188,14 @@ impl Comparison<'_> {
     /// Why a key can't be written.
     fn obstacle(&self, at: &KeyCursor, past: &Version, current: Option<&CurrentKey>, has_value: bool) -> Option<&str> {
         let parents = memchr::memchr_iter(b'/', &at.key).skip(1).map_while(|end| self.now.find(at.api, &at.key[..end]));
+        let certainty = past.stored.as_ref().map(Certainty::of);
         match current {
+            _ if certainty == Some(Certainty::Unknown) => {
+                Some("its value is older than these files: restore it from a snapshot")
+            }
+            _ if certainty == Some(Certainty::Undecided) && !self.past.options.is_exact => {
+                Some("the files don't say whether its last request succeeded. --exact writes the value of that request")
+            }
             _ if !has_value && !past.is_dir() => Some("the earlier value is damaged on this member: ask another one"),
             Some(current) if current.is_dir => Some("it is a directory now"),
             Some(_) if past.is_dir() => Some("it is a key with a value now"),

@@ -7,6 +7,7 @@
 
 mod candidates;
 mod comparison;
+mod etcd;
 mod options;
 mod past;
 mod present;

@@ -31,7 +31,17 @@ impl<'a> PastPage<'a> {
         view: &'a dyn PlanView,
         is_wanted: &IsWanted,
     ) -> Result<Self, HistoryError> {
-        let open = || PastState::open(dirs, bounds, query, is_wanted);
+        Self::read_with(&|| PastState::open(dirs, bounds, query, is_wanted), bounds.1, query, view, is_wanted)
+    }
+
+    /// `open` returns the state at the moment of the query.
+    pub(super) fn read_with(
+        open: &dyn Fn() -> Result<PastState, HistoryError>,
+        newest: RaftIndex,
+        query: &'a PastKeysQuery,
+        view: &'a dyn PlanView,
+        is_wanted: &IsWanted,
+    ) -> Result<Self, HistoryError> {
         let PastState { mut history, apis, mut revision, at } = open()?;
         let mut selection = Selection::new(query, view, history.replay());
 
@@ -44,12 +54,12 @@ impl<'a> PastPage<'a> {
         let mut fields =
             vec![("end", true.into()), ("at", at), ("moment", moment.into()), ("apis", apis.numbers().into())];
 
-        let mut entries = Entries { history: &mut history, newest: bounds.1, is_wanted };
+        let mut entries = Entries { history: &mut *history, newest, is_wanted };
         let mut removals = Removals::new();
         if let Some(until) = selection.options.until {
             // A snapshot has earlier revisions, but not the changes between them.
             if revision != entries.history.replay().machine.mvcc.revision() {
-                return Err(HistoryError::Before(*entries.history.beginnings().last().expect("a history has a start")));
+                return Err(HistoryError::Before(entries.history.last_start()));
             }
             fields.push(("since", change_number(entries.history.replay(), apis, 1)));
             removals = selection.add_range(&mut entries, until, apis)?;
@@ -71,19 +81,18 @@ impl<'a> PastPage<'a> {
             Err(error) => return Err(error),
         }
         if !removals.is_empty() {
-            selection
-                .add_removed(&mut Entries { history: &mut open()?.history, newest: bounds.1, is_wanted }, removals)?;
+            selection.add_removed(&mut Entries { history: &mut *open()?.history, newest, is_wanted }, removals)?;
         }
         Ok(Self { selection, end: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect() })
     }
 }
 
 /// The moment of the last change of a state, or of the one that is `ahead` of it.
-fn change_number(Replay { machine, .. }: &Replay, apis: ApiSet, ahead: u64) -> Value {
+pub(super) fn change_number(replay: &Replay, apis: ApiSet, ahead: u64) -> Value {
     match (apis.v2, apis.v3) {
-        (true, false) => (machine.store.index().get() + ahead).to_string().into(),
-        (false, true) => format!("rev:{}", machine.mvcc.revision().get() + ahead).into(),
-        _ => format!("raft:{}", machine.applied.get() + ahead).into(),
+        (true, false) if let Some(index) = replay.index() => (index.get() + ahead).to_string().into(),
+        (false, true) if let Some(revision) = replay.revision() => format!("rev:{}", revision.get() + ahead).into(),
+        _ => format!("raft:{}", replay.machine.applied.get() + ahead).into(),
     }
 }
 

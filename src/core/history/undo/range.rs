@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Revision, UnixNanos};
-use ringd_storage::io::fs::FsMedium;
 use ringd_values::objects::{Object, begins_deletion, has_deletion_begun};
 
 use super::PlanOptions;
 use super::selection::{Keys, Selection};
 use crate::history::past_keys::PastKeysQuery;
-use crate::history::replay::{HistoryError, IsWanted, LogHistory, PointInTime, ReplayedEntry};
+use crate::history::replay::{History, HistoryError, IsWanted, PointInTime, ReplayedEntry};
 use crate::history::search::{ApiSet, is_itself};
 use crate::history::select::is_below;
 
@@ -62,7 +61,7 @@ fn moment_before(since: PointInTime) -> PointInTime {
 
 /// The committed entries after a state.
 pub(super) struct Entries<'h> {
-    pub history: &'h mut LogHistory<FsMedium>,
+    pub history: &'h mut dyn History,
     pub newest: RaftIndex,
     pub is_wanted: &'h IsWanted,
 }
@@ -79,7 +78,7 @@ impl Entries<'_> {
         }
 
         let step = self.history.next(until)?;
-        match self.history.beginnings().last().filter(|start| start.after > applied) {
+        match Some(self.history.last_start()).filter(|start| start.after > applied) {
             Some(start) => Err(HistoryError::Missed(start.after)),
             None => Ok(step),
         }
@@ -123,7 +122,7 @@ impl Selection<'_> {
                             encrypted.entry(key.to_vec()).or_insert_with(|| before.clone());
                             continue;
                         }
-                        Some(_) if self.value(before).is_some_and(|before| begins_deletion(&before, Some(&after))) => {}
+                        Some(_) if begins_deletion(&self.value(before).unwrap_or_default(), Some(&after)) => {}
                         _ => continue,
                     }
                 }
@@ -176,7 +175,8 @@ impl Selection<'_> {
         // The time runs from the last step of the owner's deletion.
         let (mut end, mut has_ended) = (None::<UnixNanos>, false);
         while let Some(step) = entries.next(end.filter(|_| has_ended).map(PointInTime::Time))? {
-            let (now, changes) = (step.asked_at().unwrap_or_default(), &step.done.changes);
+            // etcd's entries have no time.
+            let (Some(now), changes) = (step.asked_at(), &step.done.changes) else { continue };
             if let Some(own) = changes.iter().find(|change| !has_ended && change.kv.key() == key) {
                 let is_marked = self.value(&own.kv).is_some_and(|value| has_deletion_begun(&value));
                 if own.deleted || is_marked {

@@ -7,10 +7,10 @@
 use std::rc::Rc;
 
 use crate::api::history::{HistoryRequest, error_line, parse_with_view};
-use crate::api::history_view::HistoryView;
 use crate::api::undo;
 use crate::api::v3::status::STOPPED;
 use crate::history::undo::read_plan;
+use crate::history::view::HistoryView;
 use crate::shell::auth::history_access::{HistoryReader, Obstacle};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;

@@ -1,4 +1,4 @@
-//! The filters of `/history`, and the fields that describe values: differences, Kubernetes objects and their field managers.
+//! The filters of `/history` and of the feed, and the fields that describe values: differences, Kubernetes objects and their field managers.
 
 use ringd_values::objects::{Object, belongs_to, may_belong_to};
 use ringd_values::{Secrets, decode, field_manager, intent, is_routine_key, summary};
@@ -59,7 +59,7 @@ impl ChangeView for HistoryView {
         }
 
         let is_routine = || {
-            !change.has_damaged_value()
+            !change.lacks_value()
                 && !change.details.contains_key(RESTORED)
                 && !change.is_dir
                 && intent(&change.key, change.before.as_deref(), change.value).is_routine
@@ -80,7 +80,7 @@ impl ChangeView for HistoryView {
         let mut put = |name: &str, text: Option<String>| line.extend(text.map(|text| (name.to_owned(), text.into())));
 
         // A comparison with a damaged value would look like a creation or a deletion.
-        let is_whole = !change.has_damaged_value();
+        let is_whole = !change.lacks_value();
         put("object", summary(last));
         put("manager", after.filter(|_| is_whole && !is_restored).and_then(|after| field_manager(before, after)));
         if let Some(Object { key, .. }) = Object::read(&change.key, last).filter(|_| change.api == Some(ApiVersion::V3))
@@ -121,8 +121,9 @@ fn intent_of(change: &LoggedChange<'_>) -> String {
     let verb = match &*change.action {
         "expire" => "expired",
         "refresh" => "renewed",
+        "delete-range" => "and the rest of a range deleted",
         _ if change.removes => "deleted",
-        _ if change.is_dir || change.has_damaged_value() => "written",
+        _ if change.is_dir || change.lacks_value() => "written",
         _ => "",
     };
 
