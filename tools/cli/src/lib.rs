@@ -3,6 +3,10 @@
 pub mod arguments;
 pub mod decoded;
 pub mod edit_distance;
+#[doc(hidden)]
+pub mod etcd;
+#[doc(hidden)]
+pub mod feed;
 pub mod filters;
 pub mod man;
 pub mod point;

@@ -10,6 +10,7 @@
 //! The request for the list of members, which precedes each command of the v2 API, also tells whether that API is on.
 
 use ringd_client::{Client, ClientError, Failure, GetOptions, clean_path};
+use ringd_storage::etcd::inspect::EtcdFiles;
 
 use crate::command::{Apis, CommandSpec, Invocation, find};
 use crate::flags::{self, Arg, FlagError};
@@ -108,7 +109,14 @@ fn run_shared(
     let moments = || MOMENT_FLAGS.iter().filter_map(|flag| line.flags.given(flag));
     let has_index = moments().any(|moment| moment.parse::<u64>().is_ok());
     let has_revision = moments().any(|moment| moment.starts_with("rev:"));
-    if name == "endpoint" || has_revision || listed.as_deref().is_some_and(has_host_and_port) {
+    // No server can say which API a key in etcd's files has.
+    let has_etcd_files =
+        line.flags.given("data-dir").is_some_and(|path| matches!(EtcdFiles::find(path.as_ref(), None), Ok(Some(_))));
+    if name == "endpoint"
+        || has_revision
+        || has_etcd_files && !has_index
+        || listed.as_deref().is_some_and(has_host_and_port)
+    {
         call.copy_to_v3(None, &mut line.flags);
         return Ok(Outcome::V3(line));
     }

@@ -4,9 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ringd_cli::decoded::{self, HIDDEN, SECRETS_NOTE};
+use ringd_cli::feed::{self, UndoArguments, number};
+pub use ringd_cli::feed::{DEFAULT_ROOT, bytes};
 use ringd_cli::filters;
 use ringd_client::{Client, ClientError, clean_path};
 use ringd_core::history::text::{escape, short_value};
@@ -30,8 +30,6 @@ const EARLY_FAILURES_MAX: u32 = 3;
 /// A response fails early if it has an error within this time, or before all past changes have arrived.
 const EARLY: Duration = Duration::from_secs(1);
 
-/// The root of Kubernetes that `--namespace` tries first, and the prefix of all roots.
-pub const DEFAULT_ROOT: &[u8] = b"/registry/";
 pub const ANY_ROOT: &[u8] = b"/";
 
 pub const MOMENT: &str =
@@ -140,9 +138,7 @@ struct ChangePrinter {
     /// Whether Kubernetes objects appear with their names and field managers.
     decodes: bool,
     is_feed: bool,
-    /// The key of the feed, and its other filters, as arguments of `restore`.
-    undo_key: Option<String>,
-    undo_filters: String,
+    undo: UndoArguments,
     shows_managed_fields: bool,
     /// Whether a printed diff has omitted data of a Secret.
     has_hidden: bool,
@@ -168,11 +164,8 @@ impl ChangePrinter {
                 text += &format!("-- {date} --\n");
                 date.clone_into(&mut self.day);
             }
-            text += &if self.is_feed {
-                feed_line(change, &self.undo_command(change).unwrap_or_default())
-            } else {
-                line(change, self.has_key, self.decodes)
-            };
+            text +=
+                &if self.is_feed { feed::line(change, &self.undo) } else { line(change, self.has_key, self.decodes) };
             let short = change["shortDiff"].as_str().filter(|_| !self.shows_managed_fields);
             if let Some(diff) = short.or(change["diff"].as_str()) {
                 print(&std::mem::take(&mut text));
@@ -184,20 +177,6 @@ impl ChangePrinter {
         if self.has_hidden && !had_hidden {
             eprintln(&format!("note: {SECRETS_NOTE}"));
         }
-    }
-
-    /// The command has the filters of the feed, because the range may have deletions that they hide.
-    fn undo_command(&self, change: &Value) -> Option<String> {
-        let has_content =
-            change["dir"] == true || change["object"].as_str().is_some_and(|name| name.starts_with("Namespace "));
-        let accident = Some(&change["accident"]).filter(|accident| accident["count"] != 1 || has_content)?;
-        let (since, until) = (accident["since"].as_str()?, accident["until"].as_str()?);
-        let key = self.undo_key.clone().or_else(|| Some(format!(" {}", shell_word(other_root(change)?.as_bytes()))));
-        Some(format!(
-            "  undo: ringctl restore --since {since} --until {until}{}{}",
-            self.undo_filters,
-            key.unwrap_or_default()
-        ))
     }
 
     /// Prints the changes after the last printed one. `changes` begins with all changes that have its raft index.
@@ -332,9 +311,11 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         has_key: is_prefix,
         decodes,
         is_feed,
-        undo_key: (!key.key.is_empty() && (key.api, key.key) != ("2", b"/"))
-            .then(|| format!("{} {}", if is_prefix { " --prefix" } else { "" }, shell_word(key.key))),
-        undo_filters: filters.map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect(),
+        undo: UndoArguments {
+            key: (!key.key.is_empty() && (key.api, key.key) != ("2", b"/"))
+                .then(|| format!("{} {}", if is_prefix { " --prefix" } else { "" }, shell_word(key.key))),
+            options: filters.map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect(),
+        },
         shows_managed_fields,
         ..ChangePrinter::default()
     };
@@ -428,37 +409,6 @@ fn follow(
             wanted = u64::MAX;
         }
     }
-}
-
-/// The bytes of the field `name`. If they aren't UTF-8, the server sends them in a field with the suffix `Base64`.
-pub fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
-    let decoded = || STANDARD.decode(object[format!("{name}Base64")].as_str()?).ok();
-    object[name].as_str().map(|text| text.as_bytes().to_vec()).or_else(decoded)
-}
-
-/// The moment of a change, as `--at` accepts it.
-fn number(change: &Value) -> String {
-    match (&change["index"], &change["revision"]) {
-        (Value::Number(index), _) => index.to_string(),
-        (_, revision) => format!("rev:{revision}"),
-    }
-}
-
-fn other_root(change: &Value) -> Option<&str> {
-    change["root"].as_str().filter(|root| root.as_bytes() != DEFAULT_ROOT)
-}
-
-/// As in `07:20:51 Deployment shop/web kubectl-set image 1.4 → 1.5  (rev:397)`.
-fn feed_line(change: &Value, undo: &str) -> String {
-    let text = |name: &str| Some(terminal::escape(change[name].as_str()?, Layout::OneLine).into_owned());
-    let time = change["time"].as_str().and_then(|time| time.get(11..19)).map(str::to_owned);
-    let key = bytes(change, "key").map(|key| escape(&key, false));
-    let root = other_root(change).map_or_else(String::new, |root| format!("  in {}", escape(root.as_bytes(), false)));
-
-    // The user of all objects is the kube-apiserver.
-    let author = text(if change["object"].is_string() { "manager" } else { "user" });
-    let words: Vec<String> = [time, text("object").or(key), author, text("intent")].into_iter().flatten().collect();
-    format!("{}\n", item(&format!("{}  ({}){root}{undo}", words.join(" "), number(change))))
 }
 
 fn line(change: &Value, has_key: bool, decodes: bool) -> String {

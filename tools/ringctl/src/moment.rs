@@ -10,6 +10,10 @@ use serde_json::Value;
 /// Describes a position in a response for the users of the API `2` or `3`.
 pub fn describe(position: &Value, api: &str) -> String {
     let number = |name: &str| position[name].as_u64().unwrap_or(0);
+    if api != "2" && is_from_requests(position) {
+        return format!("raft:{}", number("raft"));
+    }
+
     let at = match position["time"].as_str().map(point::parse_end) {
         Some(Ok(PointInTime::Time(time))) => time,
         _ => UnixNanos::ZERO,
@@ -21,4 +25,9 @@ pub fn describe(position: &Value, api: &str) -> String {
         at,
     };
     moment::describe(state, if api == "2" { ApiVersion::V2 } else { ApiVersion::V3 }, point::now())
+}
+
+/// Whether a position in etcd's files has no revision.
+pub fn is_from_requests(position: &Value) -> bool {
+    position.get("revision") == Some(&Value::Null)
 }

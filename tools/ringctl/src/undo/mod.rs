@@ -32,7 +32,12 @@ pub const V3_FLAGS: &[FlagSpec] = &[
         "the moment: an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)",
     )
     .with_default("before the last deletion"),
-    flag(&["data-dir"], FlagKind::Text, "read the earlier state from this archive or data directory").in_any_order(),
+    flag(
+        &["data-dir"],
+        FlagKind::Text,
+        "read the earlier state from this archive or data directory, or from etcd's directory, snapshot or WAL file",
+    )
+    .in_any_order(),
     switch(&["deleted"], "restore only keys that don't exist now"),
     switch(&["dry-run"], "only show the preview"),
     flag(&["exclude"], FlagKind::List, "omit the keys that begin with this prefix; can be repeated").in_any_order(),
@@ -43,8 +48,10 @@ pub const V3_FLAGS: &[FlagSpec] = &[
     flag(&["until"], FlagKind::Text, "with --since, undo only the deletions up to this moment")
         .with_default("now")
         .in_any_order(),
+    flag(&["wal-dir"], FlagKind::Text, "with --data-dir, the directory of the log, if it is separate").in_any_order(),
     switch(&["yes"], "don't ask for a confirmation after the preview"),
     switch(&["exact"], "write the earlier bytes of Kubernetes objects, also of live, skipped and blocked ones"),
+    switch(&["ignore-damage"], "also read a damaged database or snapshot of etcd, whose values may be wrong"),
     flag(&["namespace"], FlagKind::Text, "restore this Kubernetes namespace and its objects; <key> is optional")
         .in_any_order(),
     flag(&["settle"], FlagKind::Time, "how long the restored Kubernetes objects must stay")
@@ -54,7 +61,7 @@ pub const V3_FLAGS: &[FlagSpec] = &[
     switch(&["show-secrets"], "with --yaml, also print Secrets"),
     switch(&["yaml"], "write nothing, and print the Kubernetes objects for kubectl apply"),
 ];
-pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(11).0;
+pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(12).0;
 
 pub const DESCRIPTION: &str = "\
 Without --at or --since, the command undoes the last deletion of the key or namespace. With no other
@@ -67,6 +74,7 @@ dependents, and live ones stay as they are. `ringctl log --feed` prints the rang
 pub fn has_preview(flags: &FlagValues) -> bool {
     ["deleted", "dry-run", "exact", "leased", "patch", "prefix", "yaml"].iter().any(|name| flags.is_set(name))
         || flags.has("data-dir")
+        || flags.has("wal-dir")
         || is_key_optional(flags)
 }
 

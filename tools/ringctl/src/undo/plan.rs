@@ -14,6 +14,9 @@ use crate::output::eprintln;
 const UNCHECKED: &str = "this member runs an older version of ringd, which doesn't restore Kubernetes objects safely. Upgrade \
                          it, or ask another member";
 
+const FROM_REQUESTS: &str = "warning: the files have only requests for this moment. Each key gets the value of its last request that \
+                             isn't known to have failed, and keys that the log never names may be missing";
+
 /// The keys that differ from an earlier moment.
 pub struct Plan {
     pub request: PlanRequest,
@@ -30,6 +33,7 @@ pub struct Plan {
 impl Plan {
     /// The first plan of a command. Also prints how old the earlier state is.
     pub fn read(mut source: Source<'_>, key: &HistoryKey<'_>, flags: &FlagValues) -> Result<Self, HistoryFailure> {
+        source.check_damage(flags)?;
         let request = PlanRequest::new(&mut source, key, flags)?;
         let plan = match &request.options.namespace {
             Some(name) => Self::of_namespace(&mut source, &request, name)?,
@@ -45,6 +49,9 @@ impl Plan {
             None => "",
         };
         eprintln(&format!("State at {}{reason}", moment::describe(&plan.position, key.api)));
+        if key.api == "3" && moment::is_from_requests(&plan.position) {
+            eprintln(FROM_REQUESTS);
+        }
         source.warn_if_it_ends_before(
             request.since.as_ref().map_or(&request.moment, |_| request.until.as_deref().unwrap_or("now")),
         );
@@ -114,7 +121,7 @@ impl Plan {
             None => format!("API {api} had no key {name} at {at}"),
         };
         let hint = if api == "2" { ". For keys of API 3, set ETCDCTL_API=3" } else { "" };
-        HistoryFailure::Plain(format!("{missing}: `ringctl log` shows when keys existed{hint}"))
+        HistoryFailure::Plain(format!("{missing}: `{}` shows when keys existed{hint}", request.log_command))
     }
 }
 

@@ -68,6 +68,11 @@ impl Plan {
             Some(_) => "--yaml | kubectl apply -f -",
             None => "--exact",
         };
-        format!("ringctl restore {} --at {} {option}", shell_word(&step.key), self.request.moment)
+        format!(
+            "ringctl restore {} --at {}{} {option}",
+            shell_word(&step.key),
+            self.request.moment,
+            self.request.source_options
+        )
     }
 }

@@ -26,6 +26,9 @@ pub struct PlanRequest {
     /// The range, which takes the place of `moment`.
     pub since: Option<String>,
     pub(super) until: Option<String>,
+    /// For advice: the options that name the source, and the command that shows its changes.
+    pub(super) source_options: String,
+    pub(super) log_command: String,
 }
 
 impl PlanRequest {
@@ -35,14 +38,23 @@ impl PlanRequest {
         key: &HistoryKey<'_>,
         flags: &FlagValues,
     ) -> Result<Self, HistoryFailure> {
-        let [at, since, until] = ["at", "since", "until"].map(|name| flags.given(name).map(str::to_owned));
+        let [mut at, since, until] = ["at", "since", "until"].map(|name| flags.given(name).map(str::to_owned));
         let is_directory = key.key.is_empty() || key.key.ends_with(b"/");
         let is_prefix = flags.is_set("prefix") || flags.has("namespace") || since.is_some() && is_directory;
+        if at.as_deref() == Some("now") || at.is_none() && since.is_none() && is_prefix && !flags.has("namespace") {
+            at = source.last_moment(key)?.or(at);
+        }
+
+        let path = |name| flags.given(name).map(|path| shell_word(path.as_bytes()));
+        let files = path("data-dir")
+            .map(|files| files + &path("wal-dir").map_or_else(String::new, |wal| format!(" --wal-dir {wal}")));
         let mut request = Self {
+            source_options: files.as_ref().map_or_else(String::new, |files| format!(" --data-dir {files}")),
+            log_command: files.map_or_else(|| "ringctl log".to_owned(), |files| format!("ringwal log {files}")),
             api: key.api,
             key: key.key.to_vec(),
             is_prefix,
-            options: options(key, flags)?,
+            options: options(key, flags, at.is_some())?,
             skips_leased: is_prefix && !flags.is_set("leased"),
             moment: at.unwrap_or_default(),
             since,
@@ -52,11 +64,14 @@ impl PlanRequest {
         if request.moment.is_empty() && request.since.is_none() {
             let change = match request.options.namespace.clone() {
                 Some(name) => request.deletion_of_namespace(source, &name)?,
-                None => source.last_deletion(key)?.ok_or_else(|| no_deletion(key))?,
+                None => source.last_deletion(key)?.ok_or_else(|| no_deletion(key, &request.log_command))?,
             };
             let before = |name: &str| change[name].as_u64().unwrap_or(0).saturating_sub(1);
-            request.moment =
-                if key.api == "2" { before("index").to_string() } else { format!("rev:{}", before("revision")) };
+            request.moment = match change["before"].as_str() {
+                Some(moment) => moment.to_owned(),
+                None if key.api == "2" => before("index").to_string(),
+                None => format!("rev:{}", before("revision")),
+            };
         }
         Ok(request)
     }
@@ -75,7 +90,7 @@ impl PlanRequest {
         let mut searches = Vec::from_iter(own.map(|key| (key, None)));
         searches.insert(1, (if self.key.is_empty() { ANY_ROOT.to_vec() } else { directory }, Some(&*suffix)));
 
-        let mut failure = no_deletion(&HistoryKey { api: "3", key: &searches[0].0 });
+        let mut failure = no_deletion(&HistoryKey { api: "3", key: &searches[0].0 }, &self.log_command);
         for (number, (key, below)) in searches.iter().enumerate() {
             let changes = match source.deletions(&HistoryKey { api: "3", key }, *below) {
                 Err(refusal @ HistoryFailure::Call(ClientError::Refused(_))) => {
@@ -91,7 +106,8 @@ impl PlanRequest {
             if root.starts_with(&self.key) && self.key != ANY_ROOT {
                 self.key = root.to_vec();
             }
-            return check_readable(&HistoryKey { api: "3", key: &keys[0] }, &changes[0]).map(|()| changes[0].clone());
+            return check_readable(&HistoryKey { api: "3", key: &keys[0] }, &changes[0], &self.log_command)
+                .map(|()| changes[0].clone());
         }
         Err(failure)
     }
@@ -137,26 +153,26 @@ pub(super) fn only_root<'r>(
     Ok(roots.first().copied())
 }
 
-fn no_deletion(key: &HistoryKey<'_>) -> HistoryFailure {
+fn no_deletion(key: &HistoryKey<'_>, log: &str) -> HistoryFailure {
     HistoryFailure::Plain(format!(
-        "--at is missing, and the history has no deletion of {} to undo. `ringctl log --feed` shows other deletions with their \
+        "--at is missing, and the history has no deletion of {} to undo. `{log} --feed` shows other deletions with their \
          range. Or give a moment: {MOMENT}",
         key.name()
     ))
 }
 
-fn check_readable(namespace: &HistoryKey<'_>, deletion: &Value) -> Result<(), HistoryFailure> {
+fn check_readable(namespace: &HistoryKey<'_>, deletion: &Value, log: &str) -> Result<(), HistoryFailure> {
     let (name, value) = (namespace.name(), bytes(deletion, "prevValue").unwrap_or_default());
     if ringd_values::decode(namespace.key, &value, Secrets::Hidden).format == Format::Encrypted {
         return Err(HistoryFailure::Plain(format!(
             "--at is missing: {name} was encrypted, so the beginning of its deletion can't be seen. Give a moment before its \
-             last changes, which `ringctl log {name}` shows"
+             last changes, which `{log} {name}` shows"
         )));
     }
     Ok(())
 }
 
-fn options(key: &HistoryKey<'_>, flags: &FlagValues) -> Result<PlanOptions, HistoryFailure> {
+fn options(key: &HistoryKey<'_>, flags: &FlagValues, has_moment: bool) -> Result<PlanOptions, HistoryFailure> {
     let plain = HistoryFailure::Plain;
     for (option, needed) in [("show-secrets", "yaml"), ("show-managed-fields", "patch")] {
         if flags.is_set(option) && !flags.is_set(needed) {
@@ -164,10 +180,14 @@ fn options(key: &HistoryKey<'_>, flags: &FlagValues) -> Result<PlanOptions, Hist
         }
     }
 
+    if flags.has("wal-dir") && !flags.has("data-dir") {
+        return Err(plain("--wal-dir needs --data-dir".to_owned()));
+    }
+
     // An unset variable of a script must not select another moment.
     let namespace = flags.given("namespace");
     let empty = ["at", "since", "until"].into_iter().find(|name| flags.given(name) == Some(""));
-    let missing = match (flags.has("at"), flags.has("since")) {
+    let missing = match (has_moment, flags.has("since")) {
         (true, true) => return Err(plain("--at and --since exclude each other".to_owned())),
         (_, false) if flags.has("until") => Some("since"),
         (false, false) if flags.is_set("prefix") && namespace.is_none() => Some("at"),

@@ -1,20 +1,25 @@
-//! Where a plan comes from. A member makes it from its history. For an archive, this program runs the same code.
+//! Where a plan comes from. A member makes it from its history. For an archive or etcd's files, this program runs the same code.
 
 use std::path::Path;
 use std::rc::Rc;
 
+use ringd_cli::etcd::EtcdPath;
 use ringd_cli::point;
 use ringd_client::{Client, ClientError};
+use ringd_core::history::change::ApiVersion;
 use ringd_core::history::past_keys::{KeyCursor, PageQuery, PastKeysQuery};
+use ringd_core::history::replay::etcd::EtcdSource;
 use ringd_core::history::replay::{HistoryError, HistoryStart, IsWanted};
 use ringd_core::history::search::{ApiSet, ChangeQuery, ChangeSearch, read_section};
-use ringd_core::history::undo::{DeletionStarts, PastPage, Present};
+use ringd_core::history::undo::{DeletionStarts, PastPage, PlanOptions, Present};
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::damage::DamageList;
 use serde_json::Value;
 
 use super::PlanRequest;
 use crate::age;
+use crate::flags::FlagValues;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::eprintln;
 
@@ -31,16 +36,47 @@ pub trait Cluster: Present {
 pub enum Source<'a> {
     Member(&'a mut Client),
     Archive(ReadOnlyDirs, &'a dyn Cluster),
+    Etcd(EtcdPath, DamageList, &'a dyn Cluster),
 }
 
 impl<'a> Source<'a> {
-    pub fn archive(path: &str, cluster: &'a dyn Cluster) -> Result<Self, HistoryFailure> {
-        let dirs = ReadOnlyDirs::find(Path::new(path)).map_err(|error| {
+    /// The source of `--data-dir`.
+    pub fn files(path: &str, flags: &FlagValues, cluster: &'a dyn Cluster) -> Result<Self, HistoryFailure> {
+        let (directory, wal_dir, damage) =
+            (Path::new(path), flags.given("wal-dir").map(Path::new), DamageList::default());
+        if let Some(files) = EtcdPath::find(directory, wal_dir, &damage).map_err(unreadable)? {
+            return Ok(Self::Etcd(files, damage, cluster));
+        }
+
+        let dirs = wal_dir
+            .map_or_else(|| ReadOnlyDirs::find(directory), |wal| ReadOnlyDirs::with_separate_wal(directory, wal));
+        let dirs = dirs.map_err(|error| {
             HistoryFailure::Plain(format!(
                 "--data-dir: cannot read {path:?} as an archive or a data directory: {error}"
             ))
         })?;
         Ok(Self::Archive(dirs.with_history(), cluster))
+    }
+
+    /// Prints the damage in etcd's files. Damage in the log only hides changes, but damage in a database can falsify values.
+    pub(super) fn check_damage(&mut self, flags: &FlagValues) -> Result<(), HistoryFailure> {
+        let Self::Etcd(files, damage, _) = self else { return Ok(()) };
+        let is_unreliable =
+            read(files, |source| Ok(source.database.as_ref().is_some_and(|database| database.is_damaged())))?;
+        damage.take().iter().for_each(|damage| eprintln(&format!("warning: {damage}. Changes may be missing")));
+
+        if is_unreliable && !flags.is_set("ignore-damage") {
+            return Err(unreadable(
+                "the database is damaged. Use another copy, or add --ignore-damage and check the preview",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The moment of the last state in etcd's files, which have no time to stand for it. `None` for other sources.
+    pub(super) fn last_moment(&mut self, key: &HistoryKey<'_>) -> Result<Option<String>, HistoryFailure> {
+        let Self::Etcd(files, ..) = self else { return Ok(None) };
+        Ok(read(files, |source| source.last_moment(apis(key)))?.as_str().map(str::to_owned))
     }
 
     /// The lines of a page, and its last line.
@@ -73,24 +109,18 @@ impl<'a> Source<'a> {
                 Ok(key_history::if_supported(dependents, &query, |query| client.history("/history/at", query))?)
             }
             Self::Archive(dirs, cluster) => {
-                let at = point::parse(first.1).map_err(|why| HistoryFailure::Plain(format!("--{}: {why}", first.0)))?;
-                let until = until.as_deref().map(point::parse_end).transpose();
-                let until = until.map_err(|why| HistoryFailure::Plain(format!("--until: {why}")))?;
-
-                let page = is_prefix.then(|| PageQuery { limit: usize::MAX, after: next.and_then(KeyCursor::parse) });
-                let mut query = PastKeysQuery { key: key.key.to_vec(), apis: apis(key), at, page };
-                let mut options = options.clone();
-                let checked =
-                    if since.is_some() { options.select_range(&mut query, at, until) } else { query.check_moment() };
-                checked.map_err(HistoryFailure::Plain)?;
-
+                let (query, options) = local_query(request, first, next)?;
                 let bounds = (HistoryStart::default(), ALL_ENTRIES);
                 let past = PastPage::read(dirs, bounds, &query, &options, &always()).map_err(unreadable)?;
-                let (lines, end) = past.compare(*cluster, &always()).map_err(unreadable)?;
-                match cluster.failure() {
-                    Some(error) => Err(error.into()),
-                    None => Ok((lines.into_iter().map(Value::from).collect(), end.into())),
-                }
+                to_page(past.compare(*cluster, &always()).map_err(unreadable)?, *cluster)
+            }
+            Self::Etcd(files, _, cluster) => {
+                let (query, options) = local_query(request, first, next)?;
+                let page = read(files, |source| {
+                    options.until.filter(|_| until.is_some()).map(|until| source.check_moment(until)).transpose()?;
+                    PastPage::read_etcd(source, &query, &options)?.compare(*cluster, &always())
+                });
+                to_page(page?, *cluster)
             }
         }
     }
@@ -115,6 +145,10 @@ impl<'a> Source<'a> {
                     query.extend([("prefix", "true".into()), ("suffix", suffix.into())]);
                 }
                 Ok(key_history::latest(client, &query, limit as u64)?.0)
+            }
+            Self::Etcd(files, _, cluster) => {
+                let api = if apis(key).v2 { ApiVersion::V2 } else { ApiVersion::V3 };
+                read(files, |source| source.last_deletions((api, key.key), suffix, *cluster))
             }
             Self::Archive(dirs, _) => {
                 let (apis, key, is_prefix) = (apis(key), key.key.to_vec(), suffix.is_some());
@@ -157,6 +191,41 @@ impl<'a> Source<'a> {
     }
 }
 
+/// What a member would make of the parameters. `first` is the option with the earlier moment.
+fn local_query(
+    request: &PlanRequest,
+    first: (&str, &String),
+    next: Option<&str>,
+) -> Result<(PastKeysQuery, PlanOptions), HistoryFailure> {
+    let (key, PlanRequest { is_prefix, options, since, until, .. }) = (&request.history_key(), request);
+    let at = point::parse(first.1).map_err(|why| HistoryFailure::Plain(format!("--{}: {why}", first.0)))?;
+    let until = until.as_deref().map(point::parse_end).transpose();
+    let until = until.map_err(|why| HistoryFailure::Plain(format!("--until: {why}")))?;
+
+    let page = is_prefix.then(|| PageQuery { limit: usize::MAX, after: next.and_then(KeyCursor::parse) });
+    let mut query = PastKeysQuery { key: key.key.to_vec(), apis: apis(key), at, page };
+    let mut options = options.clone();
+    let checked = if since.is_some() { options.select_range(&mut query, at, until) } else { query.check_moment() };
+    checked.map_err(HistoryFailure::Plain)?;
+    Ok((query, options))
+}
+
+type Line = serde_json::Map<String, Value>;
+
+fn to_page((lines, end): (Vec<Line>, Line), cluster: &dyn Cluster) -> Result<(Vec<Value>, Value), HistoryFailure> {
+    match cluster.failure() {
+        Some(error) => Err(error.into()),
+        None => Ok((lines.into_iter().map(Value::from).collect(), end.into())),
+    }
+}
+
+fn read<T>(
+    files: &mut EtcdPath,
+    read: impl FnMut(&Rc<EtcdSource>) -> Result<T, HistoryError>,
+) -> Result<T, HistoryFailure> {
+    files.read(read).map_err(unreadable)?.map_err(unreadable)
+}
+
 fn apis(key: &HistoryKey<'_>) -> ApiSet {
     ApiSet { v2: key.api == "2", v3: key.api == "3" }
 }
@@ -165,6 +234,6 @@ fn always() -> IsWanted {
     Rc::new(|| true)
 }
 
-fn unreadable(error: HistoryError) -> HistoryFailure {
+fn unreadable(error: impl std::fmt::Display) -> HistoryFailure {
     HistoryFailure::Plain(format!("--data-dir: {error}"))
 }

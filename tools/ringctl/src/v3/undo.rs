@@ -38,7 +38,7 @@ fn with_source(
     read: impl FnOnce(Source<'_>) -> Result<Plan, HistoryFailure> + Send,
 ) -> Result<Plan, V3Error> {
     Ok(match flags.given("data-dir") {
-        Some(archive) => with_cluster(client, |cluster| read(Source::archive(archive, cluster)?))?,
+        Some(archive) => with_cluster(client, |cluster| read(Source::files(archive, flags, cluster)?))?,
         None => read(Source::Member(&mut http_client(client))),
     }?)
 }
