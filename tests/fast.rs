@@ -122,6 +122,7 @@ pub mod tools {
     mod archive_restore;
     mod backup;
     mod change_index;
+    mod damaged_history;
     mod damaged_values;
     mod decoded_history;
     mod erase_history;

@@ -119,11 +119,12 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
         let log = log_of_failed(Server::spawn(with_wal_dir));
         assert!(log.contains("there is no log of etcd") && log.contains("--wal-dir"), "{log}");
 
+        for path in ["", "/member", "/member/wal", "/member/wal/0000000000000000-0000000000000000.wal"] {
+            let verdict = output(&format!("ringwal verify {dir}{path}"));
+            assert!(verdict.contains("etcd's log has") && verdict.ends_with("ok\n"), "{verdict}");
+        }
+
         let outputs = [
-            output(&format!("ringwal verify {dir}")),
-            output(&format!("ringwal dump {dir}/member")),
-            output(&format!("ringwal stat {dir}/member/wal")),
-            output(&format!("ringwal verify {dir}/member/wal/0000000000000000-0000000000000000.wal")),
             output(&format!("ringctl backup --data-dir {dir} --backup-dir copy")),
             output(&format!("ringctl backup --salvage --data-dir {dir} --backup-dir copy")),
         ];

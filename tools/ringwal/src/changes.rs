@@ -1,10 +1,11 @@
 //! Prints changes for `ringwal log`: a line for each, and its diff.
 
-use std::io;
+use std::io::{self, Write as _};
 
 use ringd_cli::decoded;
+use ringd_cli::feed::{self, UndoArguments, request_note};
 use ringd_core::cluster::membership::Membership;
-use ringd_core::history::change::{EntryContext, HistoryPosition, LoggedChange};
+use ringd_core::history::change::{EntryContext, HistoryPosition, LoggedChange, UNKNOWN_MARKS};
 use ringd_core::history::text::{escape, instant, short_value, shown_value, time_of_day};
 use ringd_core::history::{change, describe};
 use ringd_input::terminal::{self, Color, Layout};
@@ -23,7 +24,14 @@ pub struct PendingChange {
     values: Option<Values>,
 }
 
+impl PendingChange {
+    pub const fn of_feed(line: Value) -> Self {
+        Self { line: Line::Feed(line), values: None }
+    }
+}
+
 enum Line {
+    Feed(Value),
     Json(Map<String, Value>),
     Text { start: Words, value: Option<String>, details: Words, origin: Words },
 }
@@ -35,7 +43,8 @@ struct Values {
     removes: bool,
     /// False for refused requests, and if a value is damaged, which would look like a missing key.
     is_comparable: bool,
-    is_restore: bool,
+    /// False for a restore, and without the previous value.
+    has_manager: bool,
 }
 
 impl Values {
@@ -46,7 +55,7 @@ impl Values {
             after: change.value.map(<[u8]>::to_vec),
             removes: change.removes,
             is_comparable: change.refused.is_none() && !change.has_damaged_value(),
-            is_restore: change.is_restore(cause),
+            has_manager: !change.is_restore(cause) && !change.lacks_value(),
         })
     }
 
@@ -55,7 +64,7 @@ impl Values {
     }
 
     fn manager(&self) -> Option<String> {
-        ringd_values::field_manager(self.before.as_deref(), self.after.as_deref().filter(|_| !self.is_restore)?)
+        ringd_values::field_manager(self.before.as_deref(), self.after.as_deref().filter(|_| self.has_manager)?)
     }
 
     /// The text that replaces the values in the line, if one of them is a Kubernetes object.
@@ -82,6 +91,9 @@ pub struct ChangePrinter {
     pub day: String,
     /// Whether a printed diff has omitted data of a Secret.
     pub has_hidden: bool,
+    /// Whether a line without a time has no column for it.
+    pub lacks_times: bool,
+    pub undo: UndoArguments,
 }
 
 impl ChangePrinter {
@@ -107,6 +119,7 @@ impl ChangePrinter {
         });
 
         match change.line {
+            Line::Feed(line) => self.print_feed(&line, out),
             Line::Json(mut object) => {
                 let summary = values.and_then(|values| ringd_values::summary(values.last()));
                 object.extend(summary.map(|summary| ("object".to_owned(), summary.into())));
@@ -128,10 +141,31 @@ impl ChangePrinter {
         }
     }
 
+    fn print_feed(&mut self, line: &Value, out: &mut Out) -> io::Result<()> {
+        self.has_hidden |= line["secretsHidden"] == true;
+        if self.json {
+            return out.line(line.to_string().as_bytes());
+        }
+
+        if let Some(day) = line["time"].as_str().and_then(|time| time.get(..10)).filter(|day| *day != self.day) {
+            writeln!(out, "-- {day} --")?;
+            day.clone_into(&mut self.day);
+        }
+        out.write_all(feed::line(line, &self.undo).as_bytes())?;
+
+        let short = line["shortDiff"].as_str().filter(|_| !self.shows_managed_fields);
+        decoded::write_diff(out, short.or(line["diff"].as_str()).unwrap_or_default())
+    }
+
     fn line(&self, change: &LoggedChange<'_>, cause: &EntryContext<'_>, members: &Membership) -> Line {
+        let mut fields = change.details.clone();
+        let request = request_note(|mark| fields.shift_remove(mark).is_some());
+        let unknown = UNKNOWN_MARKS.map(|mark| fields.shift_remove(mark).is_some());
+
         let number = match change.position {
             HistoryPosition::Index(index) => index.to_string(),
             HistoryPosition::Revision(revision) => format!("rev:{revision}"),
+            HistoryPosition::Nowhere if request.is_some() => format!("raft:{}", cause.raft),
             HistoryPosition::Nowhere => "-".to_owned(),
         };
         let time = cause.at.map_or_else(String::new, time_of_day);
@@ -141,8 +175,12 @@ impl ChangePrinter {
             () if change.removes => Color::Bad,
             () => Color::Good,
         };
-        let mut start =
-            vec![(format!("{number:>8}  {time:<12}"), None), (format!("{:<8}", change.action), Some(paint))];
+        let moment = if self.lacks_times && cause.at.is_none() {
+            format!("{number:>12}")
+        } else {
+            format!("{number:>8}  {time:<12}")
+        };
+        let mut start = vec![(moment, None), (format!("{:<8}", change.action), Some(paint))];
         if self.with_key && !change.key.is_empty() {
             start.push((escape(&change.key, false) + if change.is_dir { "/" } else { "" }, None));
         }
@@ -151,9 +189,12 @@ impl ChangePrinter {
         words.extend(change.removed_directory.map(|with| format!("with {}/", escape(with, false))));
         words.extend(change.ttl.map(|ttl| format!("ttl {ttl}s")));
         words.extend(change.lease.map(|lease| format!("lease {:016x}", lease.get())));
-        words.extend((!change.details.is_empty()).then(|| describe::line(&change.details)));
+        words.extend((!fields.is_empty()).then(|| describe::line(&fields)));
+        words.extend(unknown[0].then(|| "(value unknown)".to_owned()));
+        words.extend((unknown[1] && (self.patch || change.removes)).then(|| "(previous value unknown)".to_owned()));
 
         let mut details: Words = words.into_iter().map(|word| (word, None)).collect();
+        details.extend(request.map(|note| (format!("({note})"), Some(Color::Odd))));
         if let Some((code, why)) = &change.refused {
             let code = code.map_or_else(String::new, |code| format!("{code} "));
             let why = escape(why.as_bytes(), false).replace("\\x20", " ");
@@ -200,6 +241,8 @@ pub fn client_name(cause: &EntryContext<'_>) -> String {
 
 /// The client, and the member that received its request.
 pub fn author(cause: &EntryContext<'_>, members: &Membership) -> Option<String> {
-    let member = change::member_name(cause.member?, members);
+    // etcd records only the user.
+    let Some(member) = cause.member else { return Some(client_name(cause)).filter(|user| !user.is_empty()) };
+    let member = change::member_name(member, members);
     Some(format!("{} via {member}", client_name(cause)).trim_start().to_owned())
 }

@@ -22,7 +22,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    fn wants(&self, record: &Record<'_>) -> bool {
+    pub fn wants(&self, record: &Record<'_>) -> bool {
         let is_open = self.from.is_none() && self.to.is_none();
         match record {
             Record::Entry(entry) => {
@@ -34,14 +34,14 @@ impl Filter {
     }
 }
 
-struct Printer<'a> {
+pub struct Printer<'a> {
     out: &'a mut dyn Write,
     json: bool,
     outcome: ExitStatus,
 }
 
 impl Printer<'_> {
-    fn print(&mut self, object: Map<String, Value>) -> Result<(), CommandError> {
+    pub fn print(&mut self, object: Map<String, Value>) -> Result<(), CommandError> {
         if self.json {
             writeln!(self.out, "{}", Value::Object(object))?;
         } else {
@@ -50,12 +50,12 @@ impl Printer<'_> {
         Ok(())
     }
 
-    fn damage(&mut self, file: &str, offset: u64, what: &str) -> Result<(), CommandError> {
+    pub fn damage(&mut self, file: &str, offset: u64, what: &str) -> Result<(), CommandError> {
         self.outcome = ExitStatus::Damaged;
         self.note("damage", file, offset, what)
     }
 
-    fn note(&mut self, kind: &str, file: &str, offset: u64, what: &str) -> Result<(), CommandError> {
+    pub fn note(&mut self, kind: &str, file: &str, offset: u64, what: &str) -> Result<(), CommandError> {
         let mut object = Map::new();
         object.insert("type".into(), kind.into());
         object.insert("file".into(), file.into());
@@ -68,6 +68,7 @@ impl Printer<'_> {
 pub fn run(args: &PathArgs, filter: &Filter, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
     let mut printer = Printer { out, json: args.json, outcome: ExitStatus::Fine };
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
+        InspectedPath::Etcd(files) => crate::etcd::dump(&files, filter, &mut printer)?,
         InspectedPath::Snapshot(medium, name) => snapshot(&medium, &name, &mut printer)?,
         InspectedPath::Segment(medium, name) => segment(&medium, &name, filter, &mut printer)?,
         InspectedPath::Directory(found) => {

@@ -1,11 +1,13 @@
-//! `ringwal` inspects the data directory of a member, without changing it.
+//! `ringwal` inspects the files of ringd and of etcd, without changing it.
 //!
 //! `ringwal` can read the log of a running member, whose last frame may be incomplete. No content of the files causes a panic.
 
 mod api;
 use ringd_cli::arguments;
 mod changes;
+mod diff;
 mod dump;
+mod etcd;
 mod history;
 mod keys;
 mod log;
@@ -14,6 +16,7 @@ mod output;
 mod plot;
 use ringd_cli::point;
 mod similar;
+mod sizes;
 mod source;
 mod stat;
 mod top;
@@ -25,14 +28,16 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use ringd_input::terminal::report;
+use ringd_storage::etcd::inspect::ReadError;
+use ringd_storage::io::damage::DamageList;
 
-/// Inspects ringd's log and snapshots, without changing them
+/// Inspects the log and the snapshots of ringd and etcd, without changing them
 ///
-/// Works while the member is running. DIR and PATH are a data directory, or its member or wal directory. PATH can also be
-/// a .wal file, an unused log segment (spare-N) or a .snap file.
+/// Works while the member is running. DIR and PATH are a data directory, or its member or wal directory. For etcd, they can
+/// also be a .wal file, db or a snapshot file. For ringd, PATH can also be a .wal file, an unused log segment (spare-N) or
+/// a .snap file.
 ///
-/// dump, verify and stat also work with damaged files. The other commands end with an error at the first damage in the
-/// log.
+/// All commands name damaged places, and read what follows them.
 ///
 /// Exit codes: 0 success, 1 damaged data, 2 any other error.
 #[derive(Debug, Parser)]
@@ -52,9 +57,9 @@ enum Command {
     Show(keys::ShowArgs),
     /// List the keys of a directory, now or in the past
     Ls(keys::AtArgs),
-    /// Compare the keys at two moments: + new, - deleted, ~ changed
-    Diff(keys::DiffArgs),
-    /// Show which keys, clients or members cause the most writes
+    /// Compare the keys at two moments: + new, - deleted, ~ changed, ? unknown
+    Diff(diff::DiffArgs),
+    /// Show which keys fill the store, or which keys, clients or members cause the most writes
     Top(top::TopArgs),
     /// Draw the number of writes over time
     Plot(plot::PlotArgs),
@@ -68,9 +73,24 @@ enum Command {
     Man,
 }
 
+impl Command {
+    /// The damage that the command has skipped without printing it.
+    const fn damage(&self) -> Option<&DamageList> {
+        let common = match self {
+            Self::Log(args) => &args.common,
+            Self::Blame(args) | Self::Ls(args) | Self::Show(keys::ShowArgs { key: args, .. }) => &args.common,
+            Self::Diff(args) => &args.common,
+            Self::Top(args) => &args.common,
+            Self::Plot(args) => &args.common,
+            Self::Dump(_) | Self::Verify(_) | Self::Stat(_) | Self::Man => return None,
+        };
+        Some(&common.damage)
+    }
+}
+
 #[derive(Debug, Args)]
 struct PathArgs {
-    /// Data directory, wal directory, .wal file or .snap file
+    /// Data directory, wal directory, .wal file, .snap file, or etcd's db or snapshot
     path: PathBuf,
     /// Directory of the log, if the member has a separate one
     #[arg(long, value_name = "DIR")]
@@ -82,7 +102,7 @@ struct PathArgs {
 
 #[derive(Debug, Args)]
 struct DirArgs {
-    /// Data directory of a member, which may be running, or a backup or an archive
+    /// Data directory of a member, which may be running, or a backup or an archive. For etcd, also a .wal file, db or a snapshot
     #[arg(value_name = "DIR")]
     path: PathBuf,
     /// Directory of the log, if the member has a separate one
@@ -94,6 +114,8 @@ struct DirArgs {
     /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
+    #[arg(skip)]
+    damage: DamageList,
 }
 
 #[derive(Debug, Args)]
@@ -135,19 +157,26 @@ impl From<io::Error> for CommandError {
     }
 }
 
+impl From<ReadError> for CommandError {
+    fn from(error: ReadError) -> Self {
+        Self::Message(error.to_string())
+    }
+}
+
 pub fn main() -> ExitCode {
     let cli = arguments::parse::<Cli>();
     let mut notes = Vec::new();
     let result = match &cli.command {
         Command::Log(args) if !args.follow => output::through_pager(|out| log::run(args, &mut notes, out)),
         Command::Blame(args) => output::through_pager(|out| keys::blame(args, &mut notes, out)),
-        Command::Diff(args) => output::through_pager(|out| keys::diff(args, &mut notes, out)),
+        Command::Diff(args) => output::through_pager(|out| diff::run(args, &mut notes, out)),
         _ => run_without_pager(&cli.command, &mut notes),
     };
     // After the pager has ended, so that the notes stay visible.
     print_notes(&mut notes);
+    let is_damaged = cli.command.damage().is_some_and(print_damage);
     match result {
-        Ok(ExitStatus::Fine) | Err(CommandError::OutputClosed) => ExitCode::SUCCESS,
+        Ok(ExitStatus::Fine) | Err(CommandError::OutputClosed) => ExitCode::from(u8::from(is_damaged)),
         Ok(ExitStatus::Damaged) => ExitCode::from(1),
         Err(CommandError::Damage(message)) => {
             report(&format!("ringwal: {message}"));
@@ -155,7 +184,7 @@ pub fn main() -> ExitCode {
         }
         Err(CommandError::Message(message)) => {
             report(&format!("ringwal: {message}"));
-            ExitCode::from(2)
+            ExitCode::from(if is_damaged { 1 } else { 2 })
         }
     }
 }
@@ -167,6 +196,18 @@ fn print_notes(notes: &mut Vec<String>) {
     }
 }
 
+/// Returns whether there is any.
+fn print_damage(damage: &DamageList) -> bool {
+    let places = damage.take();
+    places.iter().for_each(|place| report(&format!("ringwal: {place}")));
+    if !places.is_empty() {
+        report(
+            "ringwal: the output may lack changes of any key. Keep the files: `ringwal verify` says what can be done",
+        );
+    }
+    !places.is_empty()
+}
+
 fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitStatus, CommandError> {
     let out = &mut output::buffered();
     let result = match command {
@@ -174,7 +215,7 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
         Command::Blame(args) => keys::blame(args, notes, out),
         Command::Show(args) => keys::show(args, notes, out),
         Command::Ls(args) => keys::ls(args, notes, out),
-        Command::Diff(args) => keys::diff(args, notes, out),
+        Command::Diff(args) => diff::run(args, notes, out),
         Command::Top(args) => top::run(args, notes, out),
         Command::Plot(args) => plot::run(args, notes, out),
         Command::Dump(args) => dump::run(&args.common, &dump::Filter { from: args.from, to: args.to }, out),

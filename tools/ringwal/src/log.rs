@@ -7,13 +7,17 @@ use std::time::Duration;
 
 use clap::Args;
 use ringd_cli::decoded::{self, SECRETS_NOTE};
+use ringd_cli::feed::UndoArguments;
 use ringd_cli::filters;
 use ringd_core::history::change::{self, ApiVersion, LoggedChange};
+use ringd_core::history::search::Feed;
 use ringd_core::history::select::KeySelection;
+use ringd_core::history::view::HistoryView;
 use ringd_input::terminal::Color;
+use ringd_storage::log::remedy::quoted;
 
-use crate::changes::ChangePrinter;
-use crate::history::{HistoryReader, TimeSpan};
+use crate::changes::{ChangePrinter, PendingChange};
+use crate::history::{HistoryReader, TimeSpan, keys_below, no_keys};
 use crate::output::Out;
 use crate::similar::explain_missing_key;
 use crate::{CommandError, DirArgs, ExitStatus, api};
@@ -44,6 +48,10 @@ pub struct LogArgs {
     /// Show the kind, name and field manager of Kubernetes objects instead of their bytes
     #[arg(long)]
     decode: bool,
+    /// Say what each change has done, and leave out routine ones. A deletion and its consequences are one line, with the
+    /// command that undoes them
+    #[arg(long, conflicts_with = "refused")]
+    feed: bool,
     /// Like --decode, and show complete values, the values before the change, and a unified diff
     #[arg(short, long)]
     patch: bool,
@@ -90,17 +98,64 @@ impl LogArgs {
                 .as_ref()
                 .is_none_or(|name| ringd_values::objects::belongs_to(&change.key, value, b"", name))
     }
+
+    fn feed(&self) -> Feed {
+        // The range of an accident must not have deletions that its command can't leave out.
+        let shows_all = !self.deleted && self.action.is_empty() && self.keys.len() <= 1;
+        Feed::new(HistoryView {
+            has_intents: true,
+            omits_routine: true,
+            folds_accidents: shows_all && !self.common.json && !self.patch && !self.follow,
+            has_diff: self.patch,
+            secrets: decoded::secrets(self.show_secrets),
+            ..HistoryView::default()
+        })
+    }
+
+    fn undo_arguments(&self) -> UndoArguments {
+        let paths = [("data-dir", Some(&self.common.path)), ("wal-dir", self.common.wal_dir.as_ref())];
+        let paths = paths.into_iter().filter_map(|(name, path)| Some((name, path?.to_string_lossy())));
+        let filters = self.namespace.iter().map(|name| ("namespace", name.into()));
+        let options = paths.chain(filters).chain(self.exclude.iter().map(|prefix| ("exclude", prefix.into())));
+        UndoArguments {
+            options: options.map(|(name, value)| format!(" --{name} {}", quoted(&value))).collect(),
+            key: self.keys.first().filter(|key| *key != "/").map(|key| format!(" {}", quoted(key))),
+        }
+    }
+}
+
+/// With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
+struct Backlog {
+    kept: VecDeque<PendingChange>,
+    kept_max: Option<usize>,
+    left_out: u64,
+}
+
+impl Backlog {
+    fn add(&mut self, change: PendingChange, printer: &mut ChangePrinter, out: &mut Out) -> std::io::Result<()> {
+        let Some(max) = self.kept_max else { return printer.print(change, out) };
+        self.kept.push_back(change);
+        if self.kept.len() > max {
+            self.kept.pop_front();
+            self.left_out += 1;
+        }
+        Ok(())
+    }
 }
 
 /// Prints the changes. Keys without changes are explained in `notes`.
 pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
-    let mut history = HistoryReader::open(&args.common, args.span)?;
+    // Future entries can need any key.
+    let mut history =
+        HistoryReader::open(&args.common, args.span, &if args.follow { keys_below("/") } else { no_keys() })?;
     let mut selection = KeySelection::new(&args.keys, args.api);
     history.load_current(&mut selection)?;
+    if args.follow {
+        history.follow()?;
+    }
 
     let json = args.common.json;
-    // With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
-    let mut kept_max = args.number.or(args.reverse.then_some(REVERSED_LINES_MAX));
+    let kept_max = args.number.or(args.reverse.then_some(REVERSED_LINES_MAX));
     let mut printer = ChangePrinter {
         json,
         patch: args.patch,
@@ -110,19 +165,24 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
         with_key: !selection.is_single_key(),
         // Kept lines may be dropped or reversed.
         is_dated: kept_max.is_some(),
+        lacks_times: history.etcd().is_some(),
+        undo: args.undo_arguments(),
         ..ChangePrinter::default()
     };
     let mut secrets_note = Some(SECRETS_NOTE.to_owned());
-    let mut kept = VecDeque::new();
-    let (mut left_out, mut idle) = (0u64, 0);
-    let mut is_past = true;
+    let mut backlog = Backlog { kept: VecDeque::new(), kept_max, left_out: 0 };
+    let mut feed = args.feed.then(|| args.feed());
+    let (mut idle, mut is_past) = (0, true);
 
     loop {
-        history.holds_back = args.follow && kept_max.is_none() && idle < IDLE_POLLS;
+        history.holds_back = args.follow && backlog.kept_max.is_none() && idle < IDLE_POLLS;
         let next = history.next();
-        let Ok(Some(step)) = next else {
-            // The changes before damaged data are printed, too.
-            while let Some(change) = if args.reverse { kept.pop_back() } else { kept.pop_front() } {
+        let Ok(Some(mut step)) = next else {
+            // The changes before an error are printed, too.
+            for line in feed.iter_mut().flat_map(Feed::finish) {
+                backlog.add(PendingChange::of_feed(line), &mut printer, out)?;
+            }
+            while let Some(change) = if args.reverse { backlog.kept.pop_back() } else { backlog.kept.pop_front() } {
                 printer.print(change, out)?;
             }
             notes.extend(secrets_note.take_if(|_| printer.has_hidden));
@@ -130,8 +190,8 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
 
             if is_past {
                 notes.extend(selection.unchanged().map(|key| explain_missing_key(&args.common, &key)));
-                if args.number.is_none() && left_out > 0 {
-                    let note = format!("{left_out} older ones are left out; -n N shows more");
+                if args.number.is_none() && backlog.left_out > 0 {
+                    let note = format!("{} older ones are left out; -n N shows more", backlog.left_out);
                     if json {
                         notes.push(note);
                     } else {
@@ -139,7 +199,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
                     }
                 }
                 // `--follow` shows every new change.
-                (is_past, kept_max) = (false, None);
+                (is_past, backlog.kept_max) = (false, None);
             }
             if !args.follow {
                 break;
@@ -147,7 +207,9 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
 
             out.flush()?;
             crate::print_notes(notes);
+            crate::print_damage(&args.common.damage);
             thread::sleep(POLL);
+            history.follow()?;
             idle += 1;
             continue;
         };
@@ -157,30 +219,32 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
         if !selection.may_match(&step) {
             continue;
         }
-
-        let cause = change::entry_context(&step);
-        for change in change::changes(&step).into_iter().flat_map(|change| selection.filter(change)) {
-            if !is_begun || !args.shows(&change) {
-                continue;
+        if is_begun {
+            // A plain line of a put lacks the previous value, which would need a search in etcd's database.
+            if printer.lacks_times && !(json || printer.decodes || args.feed) {
+                step.done.changes.iter_mut().filter(|event| !event.deleted).for_each(|event| event.prev = None);
             }
+            history.replay().read_values(&mut step);
+            history.check_end()?;
+        }
 
-            let change = printer.prepare(&change, &cause, &history.machine().members);
-            let Some(max) = kept_max else {
-                if let Some(heading) = printer.heading(&cause) {
-                    out.colored_line(&[(heading, Some(Color::Dim))])?;
+        let (cause, members) = (change::entry_context(&step), &history.machine().members);
+        let changes = change::changes(&step).into_iter().flat_map(|change| selection.filter(change));
+        for change in changes.filter(|change| is_begun && args.shows(change)) {
+            if let Some(feed) = &mut feed {
+                for line in feed.add(&change, &cause, members) {
+                    backlog.add(PendingChange::of_feed(line), &mut printer, out)?;
                 }
-                printer.print(change, out)?;
                 continue;
-            };
-            kept.push_back(change);
-            if kept.len() > max {
-                kept.pop_front();
-                left_out += 1;
             }
+
+            if let Some(heading) = printer.heading(&cause) {
+                out.colored_line(&[(heading, Some(Color::Dim))])?;
+            }
+            backlog.add(printer.prepare(&change, &cause, members), &mut printer, out)?;
         }
     }
 
-    history.check_end()?;
     history.print_note(json, notes, out)?;
     Ok(ExitStatus::Fine)
 }

@@ -14,7 +14,7 @@ use ringd_storage::dir::private;
 use ringd_storage::ids::UnixNanos;
 use serde_json::json;
 
-use crate::history::{HistoryReader, TimeSpan};
+use crate::history::{HistoryReader, TimeSpan, find_etcd, no_keys};
 use crate::{CommandError, DirArgs, ExitStatus};
 
 /// Maximum number of drawn bars. Up to twice as many are counted, and then joined in pairs.
@@ -25,7 +25,7 @@ const NANOS: u64 = 1_000_000_000;
 #[derive(Debug, Args)]
 pub struct PlotArgs {
     #[command(flatten)]
-    common: DirArgs,
+    pub common: DirArgs,
     /// Count only these keys. A key that ends in / stands for everything below it [default: all keys]
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
@@ -85,7 +85,12 @@ impl PlotBars {
 }
 
 pub fn run(args: &PlotArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
-    let mut history = HistoryReader::open(&args.common, args.span)?;
+    if find_etcd(&args.common)?.is_some() {
+        let why = "plot needs times, and etcd's files have no times. `ringwal top --writes` counts the writes";
+        return Err(CommandError::Message(why.to_owned()));
+    }
+
+    let mut history = HistoryReader::open(&args.common, args.span, &no_keys())?;
     let mut selection = KeySelection::new(&args.keys, None);
     history.load_current(&mut selection)?;
 
@@ -128,7 +133,6 @@ pub fn run(args: &PlotArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
         out.write_all(text(&bars).as_bytes())?;
     }
 
-    history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)
 }

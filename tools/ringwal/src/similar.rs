@@ -1,12 +1,15 @@
 //! Explains why nothing was found for a key: the key may exist at another time or in the other API, or its name may be
 //! misspelled.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use ringd_cli::edit_distance;
 
 use ringd_core::history::change::{self, ApiVersion};
-use ringd_core::history::entries::below;
+use ringd_core::history::entries::each_below;
+use ringd_core::history::replay::etcd::Wanted;
 use ringd_core::history::text::escape;
 
 use crate::DirArgs;
@@ -21,34 +24,58 @@ const COMPARED_BYTES_MAX: usize = 256;
 
 /// Explains why there are no changes of `key`. Reads the whole log again, because the key may have existed at another time.
 pub fn explain_missing_key(common: &DirArgs, key: &str) -> String {
-    let mut names = SimilarNames::new(key);
-    // The command itself reports damage. The names before the damage are still useful.
-    let _ = read_all(common, &mut names);
+    explain(common, key).0
+}
+
+/// Like [`explain_missing_key`], and says where the last value of a deleted key is.
+pub fn explain_missing_value(common: &DirArgs, key: &str) -> String {
+    let (text, moment) = explain(common, key);
+    text + &moment
+        .map_or_else(String::new, |moment| format!(". For its value before the last deletion, use --at {moment}"))
+}
+
+fn explain(common: &DirArgs, key: &str) -> (String, Option<String>) {
+    let names = Rc::new(RefCell::new(SimilarNames::new(key)));
+    // The command itself reports errors. The names before them are still useful.
+    let before_deletion = read_all(common, &names).ok().flatten();
+    let names = names.borrow();
     let shown = escape(key.as_bytes(), false);
     let similar = names.similar();
-    match names.exists {
+    let text = match names.exists {
         Some(api) => {
             let number = if api == ApiVersion::V2 { 2 } else { 3 };
             format!("{shown} is a key of API {number}, but nothing about it matches the arguments")
         }
         None if similar.is_empty() => format!("the log has no key {shown}"),
         None => format!("the log has no key {shown}; similar keys: {}", similar.join("  ")),
-    }
+    };
+    (text, before_deletion)
 }
 
-fn read_all(common: &DirArgs, names: &mut SimilarNames) -> Result<(), crate::CommandError> {
-    let mut history = HistoryReader::open(common, TimeSpan::default())?;
-    for node in below(history.machine(), "/", None, true).iter().filter(|node| !node.is_dir()) {
-        names.compare(node.api(), node.key());
+/// Returns the moment before the last deletion of the key.
+fn read_all(common: &DirArgs, names: &Rc<RefCell<SimilarNames>>) -> Result<Option<String>, crate::CommandError> {
+    // The keys in etcd's database only pass by, because they may not fit into memory.
+    let stored = Rc::clone(names);
+    let wanted: Wanted = Rc::new(move |version| {
+        stored.borrow_mut().compare(ApiVersion::V3, version.key);
+        false
+    });
+
+    let mut history = HistoryReader::open(common, TimeSpan::default(), &wanted)?;
+    for node in each_below(history.machine(), "/", None, true).filter(|node| !node.is_dir()) {
+        names.borrow_mut().compare(node.api(), node.key());
     }
+
+    let mut before_deletion = None;
     while let Some(step) = history.next()? {
         for change in change::changes(&step).iter().filter(|change| change.refused.is_none() && !change.is_dir) {
-            if let Some(api) = change.api {
-                names.compare(api, &change.key);
+            change.api.into_iter().for_each(|api| names.borrow_mut().compare(api, &change.key));
+            if change.removes && *change.key == names.borrow().wanted {
+                before_deletion = Some(change.moment_before(&step));
             }
         }
     }
-    Ok(())
+    Ok(before_deletion)
 }
 
 /// Collects the names that are most similar to `wanted`.

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::etcd::foreign::check_file;
+use ringd_storage::etcd::inspect::EtcdFiles;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
 use ringd_storage::io::pace::pause_after_work;
@@ -24,6 +24,7 @@ pub enum InspectedPath {
     Segment(FsMedium, String),
     /// A snapshot, and its directory.
     Snapshot(FsMedium, String),
+    Etcd(EtcdFiles),
 }
 
 impl InspectedPath {
@@ -31,6 +32,10 @@ impl InspectedPath {
     pub fn find(path: &Path, wal_dir: Option<&Path>) -> Result<Self, CommandError> {
         let fail = |error: std::io::Error| CommandError::Message(format!("{}: {error}", path.display()));
         let metadata = std::fs::metadata(path).map_err(fail)?;
+        if let Some(files) = EtcdFiles::find(path, wal_dir)? {
+            return Ok(Self::Etcd(files));
+        }
+
         if metadata.is_dir() {
             let found = match wal_dir {
                 Some(wal_dir) => ReadOnlyDirs::with_separate_wal(path, wal_dir),
@@ -59,7 +64,6 @@ impl InspectedPath {
         let parent = FsMedium::open(path.parent().unwrap_or(Path::new("/"))).map_err(fail)?;
         let file = parent.open(name, Access::Read).map_err(fail)?;
 
-        check_file(&parent, name).map_err(|etcd| CommandError::Message(etcd.to_string()))?;
         if parse_snapshot_name(name).is_some() || name.ends_with(".snap") || ends_like_a_snapshot(&file) {
             Ok(Self::Snapshot(parent, name.to_owned()))
         } else {

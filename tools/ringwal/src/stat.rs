@@ -36,7 +36,7 @@ struct LogCounts {
     damaged: Vec<String>,
 }
 
-fn widen(range: &mut Option<(u64, u64)>, value: u64) {
+pub fn widen(range: &mut Option<(u64, u64)>, value: u64) {
     let (low, high) = range.unwrap_or((value, value));
     *range = Some((low.min(value), high.max(value)));
 }
@@ -50,6 +50,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
     let mut object = Map::new();
     let mut counts = LogCounts::default();
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
+        InspectedPath::Etcd(files) => return print(crate::etcd::stat(args, &files)?, json, out),
         InspectedPath::Snapshot(medium, name) => {
             object
                 .insert("snapshots".into(), snapshot_value(&medium, &name, &mut counts.damaged).into_iter().collect());
@@ -90,16 +91,20 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
         ("terms", range(counts.terms)),
         ("formatVersions", version),
         ("formatLevel", counts.level.map_or(Value::Null, |level| level.get().into())),
-        ("damaged", counts.damaged.clone().into()),
+        ("damaged", counts.damaged.into()),
     ];
     fields.into_iter().for_each(|(name, value)| drop(object.insert(name.to_owned(), value)));
+    print(object, json, out)
+}
 
+fn print(object: Map<String, Value>, json: bool, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+    let is_fine = object["damaged"] == json!([]);
     if json {
         writeln!(out, "{}", Value::Object(object))?;
     } else {
         text(&object, out)?;
     }
-    Ok(if counts.damaged.is_empty() { ExitStatus::Fine } else { ExitStatus::Damaged })
+    Ok(if is_fine { ExitStatus::Fine } else { ExitStatus::Damaged })
 }
 
 fn text(object: &Map<String, Value>, out: &mut dyn Write) -> std::io::Result<()> {

@@ -1,4 +1,4 @@
-//! `ringwal top`: shows which keys, clients or members cause the most writes.
+//! `ringwal top`: shows which keys, clients or members cause the most writes. `sizes` has the other report.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -7,21 +7,25 @@ use clap::{Args, ValueEnum};
 use ringd_core::history::change::{self, EntryContext, LoggedChange};
 use ringd_core::history::text::escape;
 use ringd_input::terminal;
+use ringd_storage::etcd::inspect::EtcdFiles;
 use ringd_storage::ids::UnixNanos;
+use ringd_values::objects::ObjectKey;
 use serde_json::json;
 
 use crate::changes::client_name;
-use crate::history::{HistoryReader, TimeSpan};
-use crate::{CommandError, DirArgs, ExitStatus};
+use crate::history::{HistoryReader, TimeSpan, no_keys};
+use crate::{CommandError, DirArgs, ExitStatus, sizes};
 
 /// Maximum number of groups that are counted separately. Later ones are counted together.
 const GROUPS_MAX: usize = 1 << 18;
 const OTHERS: &str = "(others)";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum GroupBy {
+pub enum GroupBy {
     Prefix,
     Key,
+    Kind,
+    Namespace,
     Client,
     Member,
 }
@@ -29,16 +33,22 @@ enum GroupBy {
 #[derive(Debug, Args)]
 pub struct TopArgs {
     #[command(flatten)]
-    common: DirArgs,
-    /// Count the writes for each key prefix, key, client or member
+    pub common: DirArgs,
+    /// Show what fills the store: keys, bytes and old versions. The default for etcd's database, and by kind or namespace
+    #[arg(long, conflicts_with_all = ["writes", "since", "until"])]
+    size: bool,
+    /// Count the writes in the log. The default otherwise
+    #[arg(long)]
+    writes: bool,
+    /// The groups. Kinds and namespaces are those of Kubernetes, as the keys name them
     #[arg(long, value_enum, default_value = "prefix")]
-    by: GroupBy,
+    pub by: GroupBy,
     /// Number of directories in a prefix
     #[arg(long, default_value_t = 2)]
     depth: usize,
     /// Number of groups to show
     #[arg(short = 'n', long = "lines", value_name = "N", default_value_t = 20)]
-    number: usize,
+    pub number: usize,
     #[command(flatten)]
     span: TimeSpan,
 }
@@ -56,11 +66,47 @@ fn prefix(key: &[u8], depth: usize) -> &[u8] {
     slashes.map(|(at, _)| at).nth(depth.saturating_sub(1)).map_or(key, |end| &key[..=end])
 }
 
+/// The totals of a group, or those of all further groups.
+pub fn totals_of<T: Default>(groups: &mut BTreeMap<String, T>, name: String) -> &mut T {
+    let is_counted = groups.len() < GROUPS_MAX || groups.contains_key(&name);
+    groups.entry(if is_counted { name } else { OTHERS.to_owned() }).or_default()
+}
+
 impl TopArgs {
+    pub fn group_of_key(&self, key: &[u8]) -> String {
+        let name = match self.by {
+            GroupBy::Prefix => prefix(key, self.depth),
+            GroupBy::Kind | GroupBy::Namespace => match (self.by, ObjectKey::guess(key)) {
+                (_, None) => b"(not-kubernetes)",
+                (GroupBy::Kind, Some(key)) => key.resource.as_bytes(),
+                (_, Some(key)) => key.namespace.unwrap_or("(cluster-wide)").as_bytes(),
+            },
+            GroupBy::Key | GroupBy::Client | GroupBy::Member => key,
+        };
+        escape(name, false)
+    }
+
+    fn shows_sizes(&self) -> Result<bool, CommandError> {
+        let files = EtcdFiles::find(&self.common.path, self.common.wal_dir.as_deref())?;
+        let has_database = files.map(|files| files.database.is_some());
+        let why = match self.by {
+            GroupBy::Client | GroupBy::Member if self.size => {
+                "--size needs groups of keys: --by prefix, key, kind or namespace"
+            }
+            _ if self.size && has_database == Some(false) => {
+                "--size needs etcd's database: give its data directory, db or a snapshot"
+            }
+            GroupBy::Member if has_database.is_some() => "etcd's files don't say which member has received a write",
+            GroupBy::Client | GroupBy::Member => return Ok(false),
+            _ if self.size || self.writes || self.span.since.or(self.span.until).is_some() => return Ok(self.size),
+            by => return Ok(has_database.unwrap_or(matches!(by, GroupBy::Kind | GroupBy::Namespace))),
+        };
+        Err(CommandError::Message(why.to_owned()))
+    }
+
     fn group(&self, change: &LoggedChange<'_>, context: &EntryContext<'_>, history: &mut HistoryReader) -> String {
         match self.by {
-            GroupBy::Prefix => escape(prefix(&change.key, self.depth), false),
-            GroupBy::Key => escape(&change.key, false),
+            GroupBy::Prefix | GroupBy::Key | GroupBy::Kind | GroupBy::Namespace => self.group_of_key(&change.key),
             GroupBy::Member => {
                 context.member.map_or_else(String::new, |id| change::member_name(id, &history.machine().members))
             }
@@ -73,7 +119,11 @@ impl TopArgs {
 }
 
 pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
-    let mut history = HistoryReader::open(&args.common, args.span)?;
+    if args.shows_sizes()? {
+        return sizes::run(args, notes, out);
+    }
+
+    let mut history = HistoryReader::open(&args.common, args.span, &no_keys())?;
     let (mut groups, mut all): (BTreeMap<String, WriteTotals>, WriteTotals) = (BTreeMap::new(), WriteTotals::default());
     let mut times: Option<(UnixNanos, UnixNanos)> = None;
 
@@ -91,17 +141,17 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
             let (first, last) = times.unwrap_or((at, at));
             times = Some((first.min(at), last.max(at)));
         }
-        // The size of an entry is divided equally among its keys.
+        // The size of an entry is divided equally among its keys. A change from etcd's database may have no entry.
         let share = (context.bytes / changes.len()) as u64;
         for change in &changes {
-            let mut name = args.group(change, &context, &mut history);
-            if groups.len() >= GROUPS_MAX && !groups.contains_key(&name) {
-                OTHERS.clone_into(&mut name);
-            }
-            for totals in [groups.entry(name).or_default(), &mut all] {
+            for totals in [totals_of(&mut groups, args.group(change, &context, &mut history)), &mut all] {
                 totals.writes += u64::from(change.refused.is_none());
                 totals.refused += u64::from(change.refused.is_some());
-                totals.bytes += share;
+                totals.bytes += if context.raft > 0 {
+                    share
+                } else {
+                    (change.key.len() + change.value.map_or(0, <[u8]>::len)) as u64
+                };
             }
         }
     }
@@ -120,7 +170,7 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
     }
     for (name, totals) in sorted.iter().take(args.number) {
         let share = (totals.writes + totals.refused) as f64 / (all.writes + all.refused).max(1) as f64;
-        let rate = totals.writes as f64 / seconds;
+        let rate = history.etcd().is_none().then(|| totals.writes as f64 / seconds);
         if args.common.json {
             let object = json!({
                 "name": name, "writes": totals.writes, "writesPerSecond": rate, "refused": totals.refused,
@@ -129,15 +179,14 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
             writeln!(out, "{object}")?;
         } else {
             let WriteTotals { writes, refused, bytes } = totals;
-            let name = terminal::item(name);
-            writeln!(out, "{writes:>10} {rate:>9.1} {refused:>8} {bytes:>12} {:>6.1}%  {name}", 100.0 * share)?;
+            let (name, rate) = (terminal::item(name), rate.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.1}")));
+            writeln!(out, "{writes:>10} {rate:>9} {refused:>8} {bytes:>12} {:>6.1}%  {name}", 100.0 * share)?;
         }
     }
     if left_out > 0 && !args.common.json {
         writeln!(out, "note: {left_out} more; -n N shows them")?;
     }
 
-    history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)
 }

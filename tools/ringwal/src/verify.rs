@@ -6,6 +6,7 @@ use ringd_core::history::text::seconds;
 use ringd_input::terminal::item;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::io::damage::Damage;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::frames::{Found, Frames};
@@ -37,6 +38,10 @@ const SNAPSHOT_REMEDY: &str = "leave the file: a member starts with an older sna
                                verify the whole directory to find out";
 const VALUE_REMEDY: &str = "leave the file: the member starts, and gets this value from another member; a single member \
                             logs the key: write the key again, or restore a backup";
+const ETCD_REMEDY: &str = "keep the files, whose other parts ringwal can read; replace this member if its cluster has others, or use \
+                           another backup";
+const NO_CHECKSUMS: &str =
+    "the pages of a database have no checksums: only the hash of a snapshot file reveals a changed value";
 const SEGMENT_REMEDY: &str = "verify the whole directory, which shows whether recovery needs this part of the log";
 
 impl Finding {
@@ -70,6 +75,14 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
     let mut findings = Vec::new();
     let mut notes = Vec::new();
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
+        InspectedPath::Etcd(_) => {
+            let (source, damage) = crate::etcd::check(args)?;
+            notes.push(source.extent());
+            notes.extend(source.database.iter().map(|_| NO_CHECKSUMS.to_owned()));
+            for Damage { file, offset, what } in damage {
+                findings.push(Finding { file, offset, verdict: what, remedy: ETCD_REMEDY.to_owned() });
+            }
+        }
         InspectedPath::Directory(found) => directory(&found, &mut findings, &mut notes)?,
         InspectedPath::Segment(medium, name) => segment(&medium, &name, &mut findings, &mut notes),
         InspectedPath::Snapshot(medium, name) => findings

@@ -391,7 +391,7 @@ fn log_without_its_snapshot_is_rejected() {
 }
 
 #[test]
-fn log_shows_the_changes_before_damage() {
+fn the_entries_behind_damage_are_requests() {
     use std::os::unix::fs::FileExt as _;
     let log = example_history();
     let file = std::fs::OpenOptions::new().write(true).open(log.segment()).unwrap();
@@ -400,6 +400,15 @@ fn log_shows_the_changes_before_damage() {
     file.write_all_at(b"X", at).unwrap();
     let output = run(&log, "log", &["--json", "--api", "2"]);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
-    assert_eq!(json_lines(&output).len(), 1);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("is damaged"), "{}", text(&output));
+    assert!(String::from_utf8_lossy(&output.stderr).contains(".wal is damaged at byte"), "{}", text(&output));
+
+    let lines = json_lines(&output);
+    assert!(lines.len() == 4 && lines[0]["index"].is_number() && lines[0]["request"].is_null(), "{lines:?}");
+    assert!(lines[1..].iter().all(|line| line["request"] == true && line["index"].is_null()), "{lines:?}");
+    assert!(lines[3]["action"] == "delete" && lines[3]["user"] == "bo" && lines[3]["time"].is_string(), "{lines:?}");
+
+    let output = run(&log, "ls", &["--json"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(json_lines(&output), [serde_json::json!({"key": "/svc/web/1", "value": "three", "request": true})]);
+    assert!(text(&run(&log, "show", &["k", "--at", "rev:3"])).contains("give raft:N or a time"));
 }
