@@ -75,6 +75,7 @@ mod soak_parts {
         mod accidents;
         mod archive;
         mod dead_disk;
+        mod etcd_files;
         mod failover;
         mod recording;
         mod replacement;

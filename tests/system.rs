@@ -109,6 +109,7 @@ pub mod replace {
     mod empty;
     mod files;
     mod following;
+    mod inspect;
     mod learner;
     mod leases;
     mod manual;
