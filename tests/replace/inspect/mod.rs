@@ -3,6 +3,7 @@
 mod copies;
 mod damage;
 mod members;
+mod refusals;
 mod restore;
 mod results;
 mod workload;

@@ -70,7 +70,9 @@ fn keys_values_and_revisions_are_those_of_etcd() {
     assert!(contents() == before);
 
     let lines = objects(0, &etcd.cluster.nodes[0].data_dir.join("member/wal"), "log --refused");
-    assert!(lines.iter().all(|line| line["raft"].is_number()), "each change has its entry");
+    for (at, line) in lines.iter().enumerate() {
+        assert!(line["raft"].is_number(), "each change has its entry: {:?}", &lines[at.saturating_sub(4)..=at]);
+    }
     let failed = |lines: &[Value]| lines.iter().filter(|line| line["refused"]["cause"] == "compare failed").count();
     assert!(failed(&lines) > 20 && failed(&lines) == failed(&objects(0, &copy.log, "log --refused")));
 

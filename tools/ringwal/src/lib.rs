@@ -1,4 +1,4 @@
-//! `ringwal` inspects the files of ringd and of etcd, without changing it.
+//! `ringwal` inspects the files of ringd and of etcd, without changing them.
 //!
 //! `ringwal` can read the log of a running member, whose last frame may be incomplete. No content of the files causes a panic.
 

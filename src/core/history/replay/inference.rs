@@ -5,7 +5,7 @@
 //! entries. Therefore what follows from their success is only *assumed*, and makes no later request count as failed.
 
 use std::collections::BTreeSet;
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hash};
 
 use foldhash::quality::FixedState;
 use hashbrown::HashMap;
@@ -16,8 +16,8 @@ use ringd_values::objects::ObjectKey;
 
 use super::{Certainty, Replay};
 
-pub(super) fn hash(bytes: &[u8]) -> u64 {
-    FixedState::default().hash_one(bytes)
+pub(super) fn hash(value: impl Hash) -> u64 {
+    FixedState::default().hash_one(value)
 }
 
 /// The revision that a comparison expects of its key, as those of Kubernetes do. 0 stands for a missing key.

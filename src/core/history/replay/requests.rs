@@ -136,7 +136,10 @@ impl Replay {
         }
 
         // A renewal, or a new leader, can cancel an expiry.
-        let may_be_refused = self.may_be_denied(write, user) || matches!(write, Write::LeaseExpire { .. });
+        let may_be_refused = matches!(write, Write::LeaseExpire { .. })
+            || self.may_be_denied(write, user)
+            || writes.reads_revision
+            || self.machine.alarms.is_on(AlarmKind::Corrupt);
         let is_decided = !writes.is_undecided && !may_be_refused;
         // An undecided transaction says something about a key only if nothing else can have made it fail.
         let mut expected = expected.filter(|all| is_decided || all.len() == 1 && !may_be_refused).into_iter().flatten();
@@ -169,6 +172,16 @@ impl Replay {
             let keys = Vec::from_iter(self.machine.mvcc.lease_keys(*lease, b"").map(<[u8]>::to_vec));
             changes.extend(keys.iter().filter_map(|key| self.change(key, None, certainty, None)));
             self.inference().ended_leases.extend((is_decided && *lease != LeaseId::NONE).then_some(lease));
+        }
+
+        // These requests fail if a lease or a key is missing, so they must not decide later ones.
+        if !ended.is_empty()
+            || writes.puts().any(|put| put.lease != LeaseId::NONE || put.ignore_value || put.ignore_lease)
+        {
+            for change in &changes {
+                let facts = self.inference().facts_mut(change.kv.key());
+                facts.existence = facts.existence.min(Existence::Assumed);
+            }
         }
 
         (EntryChanges { changes, ..EntryChanges::default() }, Basis::Request { is_decided })

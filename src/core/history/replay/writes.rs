@@ -37,6 +37,8 @@ pub(super) struct Writes<'a> {
     pub is_undecided: bool,
     /// Whether a comparison of the outermost transaction has failed.
     pub has_failed: bool,
+    /// Whether a read names a revision. A compacted or future one fails the whole transaction.
+    pub reads_revision: bool,
 }
 
 impl<'a> Writes<'a> {
@@ -63,7 +65,7 @@ impl<'a> Writes<'a> {
                 Op::Put(put) => self.list.push(KeyWrite::Put(*put)),
                 Op::DeleteRange(delete) => self.list.push(KeyWrite::Delete(delete.range)),
                 Op::Txn(nested) => _ = self.add(nested, judge),
-                Op::Range(_) => {}
+                Op::Range(range) => self.reads_revision |= range.revision != 0,
             }
         }
         has_failed

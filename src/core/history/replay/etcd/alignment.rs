@@ -4,6 +4,7 @@
 //! revision, so a walk from there to the past pairs the revisions with the entries that ask for their first changes.
 
 use std::cell::LazyCell;
+use std::hash::Hash;
 
 use ringd_storage::ids::{RaftIndex, Revision};
 use ringd_storage::payload::v3::{DeleteRange, Op, Put, Write};
@@ -21,16 +22,18 @@ const REPEATS_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fingerprint {
     key: u32,
+    /// Includes the lease.
     value: u32,
 }
 
-fn short_hash(bytes: &[u8]) -> u32 {
-    (hash(bytes) as u32).max(DELETED + 1)
+fn short_hash(parts: impl Hash) -> u32 {
+    (hash(parts) as u32).max(DELETED + 1)
 }
 
 impl Fingerprint {
     fn of_put(put: &Put<'_>) -> Self {
-        Self { key: short_hash(put.key), value: if put.ignore_value { ANY } else { short_hash(put.value) } }
+        let value = if put.ignore_value || put.ignore_lease { ANY } else { short_hash((put.value, put.lease)) };
+        Self { key: short_hash(put.key), value }
     }
 
     fn of_deletion(DeleteRange { range, .. }: &DeleteRange<'_>) -> Self {
@@ -40,7 +43,7 @@ impl Fingerprint {
     fn of_version(version: &Parts<'_>) -> Self {
         Self {
             key: short_hash(version.key),
-            value: if version.version == 0 { DELETED } else { short_hash(version.value) },
+            value: if version.version == 0 { DELETED } else { short_hash((version.value, version.lease)) },
         }
     }
 

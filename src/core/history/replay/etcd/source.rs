@@ -20,6 +20,8 @@ use crate::history::replay::{HistoryError, PointInTime};
 
 /// The revision of an empty key space.
 pub(super) const FIRST_REVISION: Revision = Revision::new(1);
+/// The kind of this alarm in a request.
+const CORRUPT: i32 = 2;
 
 pub struct EtcdSource {
     pub files: EtcdFiles,
@@ -34,7 +36,9 @@ pub struct EtcdSource {
     pub(super) begins_with_cluster: bool,
     /// Whether the member commits its entries alone.
     pub(super) is_alone: bool,
+    /// Whether the log has an alarm, which makes etcd refuse puts. CORRUPT also stops deletions.
     pub(super) has_alarms: bool,
+    pub(super) has_corrupt_alarm: bool,
     last_member_change: RaftIndex,
     torn_end: Option<u64>,
     /// The newest revision in the database, and the number of its versions.
@@ -64,6 +68,7 @@ impl EtcdSource {
             begins_with_cluster: false,
             is_alone: false,
             has_alarms: false,
+            has_corrupt_alarm: false,
             torn_end: None,
             last_member_change: RaftIndex::ZERO,
             revision: FIRST_REVISION,
@@ -127,7 +132,10 @@ impl EtcdSource {
                     writes.list.iter().for_each(|write| self.needed.add(write.range()));
                 }
             }
-            Some(Request::Alarm { .. }) => self.has_alarms = true,
+            Some(Request::Alarm { kind, .. }) => {
+                self.has_alarms = true;
+                self.has_corrupt_alarm |= kind == CORRUPT;
+            }
             None if entry.kind != EntryKind::Normal => self.last_member_change = entry.index,
             _ => {}
         }

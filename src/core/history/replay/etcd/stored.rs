@@ -156,6 +156,8 @@ impl EtcdHistory {
         {
             // If etcd may have refused this request, an equal later one may have made the change.
             let may_be_refused = self.replay.may_be_denied(write, user)
+                || writes.reads_revision
+                || source.has_corrupt_alarm
                 || writes.puts().any(|put| source.has_alarms || put.lease != LeaseId::NONE);
             let is_unsure = match deadline.is_paired {
                 true => may_be_refused && index < deadline.entry,
@@ -192,7 +194,9 @@ fn creates(write: &Write<'_>, writes: &Writes<'_>, revision: &[StoredVersion], b
         let stored = version.record();
         match write {
             _ if !version.at.is_deletion => puts.next().is_some_and(|put| {
+                let can_create = !put.ignore_value && !put.ignore_lease;
                 put.key == stored.key
+                    && (can_create || stored.version > 1)
                     && (put.ignore_value || put.value == stored.value)
                     && (put.ignore_lease || put.lease == stored.lease)
             }),
