@@ -588,7 +588,7 @@ fn blame_accepts_a_slash_after_a_key() {
 }
 
 #[test]
-fn the_latest_changes_before_a_damage_are_listed() {
+fn the_latest_changes_on_both_sides_of_damage_are_listed() {
     let instance = Instance::new();
     let server = instance.start();
     for key in ["a", "b", "damaged", "c"] {
@@ -599,6 +599,8 @@ fn the_latest_changes_before_a_damage_are_listed() {
     let bytes = std::fs::read(&segment).unwrap();
     let offset = bytes.windows(7).position(|text| text == b"damaged").expect("the log has this key");
     ringd_testkit::flip_bit(&segment, offset as u64);
-    let output = Command::new(&*RINGWAL).arg("log").arg(&instance.data_dir).args(["/", "-n", "1"]).output().unwrap();
-    assert!(!output.status.success() && text(&output.stdout).contains("/b"), "{output:?}");
+    let output = Command::new(&*RINGWAL).arg("log").arg(&instance.data_dir).args(["/", "-n", "2"]).output().unwrap();
+    let printed = text(&output.stdout);
+    let keys = Vec::from_iter(printed.split_whitespace().filter(|word| word.starts_with('/')));
+    assert!(output.status.code() == Some(1) && keys == ["/b", "/c"], "{output:?}");
 }
