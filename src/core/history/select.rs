@@ -169,10 +169,7 @@ impl KeyPattern {
 /// Returns the end of the range of v3 keys that begin with `prefix`. If the range has no upper bound, the end is `\0`.
 #[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    match prefix.iter().rposition(|&byte| byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
-        None => b"\0".to_vec(),
-    }
+    crate::v3::prefix_end(prefix)
 }
 
 /// Calls `then` with the range of v3 keys that begin with `prefix`. An empty prefix selects all keys.

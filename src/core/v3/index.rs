@@ -10,7 +10,7 @@
 //! 2. No operation copies more than a few thousand entries.
 //! 3. Leaves and groups store the number of their existing keys and the revision of the last change, so that counting
 //!    the keys of a range only reads the versions in its first and last leaf, and in leaves that have changed since the
-//!    requested revision.
+//!    requested revision. They also store the size of these keys, for the size of a prefix.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -31,8 +31,36 @@ const GROUP_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 struct Summary {
     /// Number of keys that are not deleted.
     live: u64,
+    /// The length of these keys and their values.
+    bytes: u64,
     /// Upper bound for the revision of the last change.
     newest: Revision,
+}
+
+impl Summary {
+    /// The summary of a single key, whose newest version is `head`.
+    #[inline]
+    fn of(versions: &Versions, head: u32) -> Self {
+        let version = &versions[head];
+        let bytes = if version.is_deleted() { 0 } else { version.kv.content_bytes() };
+        Self { live: u64::from(!version.is_deleted()), bytes, newest: version.revision }
+    }
+
+    fn with(self, other: Self) -> Self {
+        Self { live: self.live + other.live, bytes: self.bytes + other.bytes, newest: self.newest.max(other.newest) }
+    }
+
+    fn without(self, part: Self) -> Self {
+        let live = self.live.checked_sub(part.live).expect("index: only existing keys are deleted");
+        Self { live, bytes: self.bytes - part.bytes, ..self }
+    }
+
+    /// Removes `parts`, and returns their summary.
+    fn split_off(&mut self, parts: impl Iterator<Item = Self>) -> Self {
+        let moved = parts.fold(Self { newest: self.newest, ..Self::default() }, Self::with);
+        *self = self.without(moved);
+        moved
+    }
 }
 
 struct Leaf {
@@ -173,9 +201,8 @@ impl Leaf {
         self.heads[..self.len].partition_point(|&head| versions.key(head) < key)
     }
 
-    fn count_live(&mut self, versions: &Versions) {
-        let live = self.heads[..self.len].iter().filter(|&&head| !versions[head].is_deleted());
-        self.summary.live = live.count() as u64;
+    fn summaries(&self, versions: &Versions) -> impl Iterator<Item = Summary> {
+        self.heads[..self.len].iter().map(|&head| Summary::of(versions, head))
     }
 }
 
@@ -229,21 +256,19 @@ impl Index {
         self.groups[position.group].leaves[position.leaf].leaf.heads[position.at]
     }
 
-    /// Sets the newest version of the key at `position`. `gained` is 1 if the change creates the key, -1 if it deletes the key,
-    /// and otherwise 0.
-    pub(super) fn set_head(&mut self, position: KeyPosition, head: u32, revision: Revision, gained: i64) {
+    /// Sets the newest version of the key at `position`.
+    pub(super) fn set_head(&mut self, versions: &Versions, position: KeyPosition, head: u32) {
         let group = &mut self.groups[position.group];
         let leaf = &mut group.leaves[position.leaf].leaf;
-        leaf.heads[position.at] = head;
+        let old = Summary::of(versions, std::mem::replace(&mut leaf.heads[position.at], head));
+        let new = Summary::of(versions, head);
         for summary in [&mut leaf.summary, &mut group.summary] {
-            summary.live = summary.live.checked_add_signed(gained).expect("index: only existing keys are deleted");
-            summary.newest = summary.newest.max(revision);
+            *summary = summary.without(old).with(new);
         }
     }
 
     /// Adds a new key. `head` is its newest version.
     pub(super) fn insert(&mut self, versions: &Versions, head: u32) {
-        let version = &versions[head];
         let key = versions.key(head);
         let mark = self.mark(key);
         if self.groups.is_empty() {
@@ -271,9 +296,9 @@ impl Index {
         let leaf = &mut group.leaves[leaf].leaf;
         leaf.insert(at, mark, head);
 
+        let new = Summary::of(versions, head);
         for summary in [&mut leaf.summary, &mut group.summary] {
-            summary.live += u64::from(!version.is_deleted());
-            summary.newest = summary.newest.max(version.revision);
+            *summary = summary.with(new);
         }
     }
 
@@ -290,10 +315,8 @@ impl Index {
     ) -> (usize, usize) {
         let old_group = &mut self.groups[group];
         let (old, mut right) = (&mut old_group.leaves[leaf].leaf, Leaf::empty());
-        right.summary.newest = old.summary.newest;
         old.move_to(cut, &mut right);
-        old.count_live(versions);
-        right.count_live(versions);
+        right.summary = old.summary.split_off(right.summaries(versions));
         old_group.insert_leaf(leaf + 1, BoundedLeaf { from, leaf: right });
         let leaf = leaf + usize::from(new);
         if old_group.leaves.len() <= GROUP_MAX {
@@ -304,10 +327,7 @@ impl Index {
         let cut = if is_last { GROUP_MAX } else { GROUP_MAX / 2 };
         let old = &mut self.groups[group];
         let leaves = old.leaves.split_off(cut);
-        let newest = old.summary.newest;
-        let live = |leaves: &[BoundedLeaf]| leaves.iter().map(|bounded| bounded.leaf.summary.live).sum();
-        old.summary.live = live(&old.leaves);
-        let summary = Summary { live: live(&leaves), newest };
+        let summary = old.summary.split_off(leaves.iter().map(|bounded| bounded.leaf.summary));
         old.update_bounds();
         self.groups.insert(group + 1, LeafGroup::new(leaves[0].from.clone(), leaves, summary));
         if leaf >= cut { (group + 1, leaf - cut) } else { (group, leaf) }
@@ -332,8 +352,7 @@ impl Index {
             let mut next = group.remove_leaf(at_leaf + 1).leaf;
             let leaf = &mut group.leaves[at_leaf].leaf;
             next.move_to(0, leaf);
-            leaf.summary.live += next.summary.live;
-            leaf.summary.newest = leaf.summary.newest.max(next.summary.newest);
+            leaf.summary = leaf.summary.with(next.summary);
         }
     }
 
@@ -433,6 +452,28 @@ impl Index {
             *budget = budget.saturating_sub(cost);
         }
         (count, None)
+    }
+
+    /// The length of the existing keys before `end` and of their values. `None` is the end of the index.
+    pub(super) fn bytes_before(&self, versions: &Versions, end: Option<KeyPosition>) -> u64 {
+        let of_groups = |groups: &[LeafGroup]| groups.iter().map(|group| group.summary.bytes).sum::<u64>();
+        let Some(KeyPosition { group, leaf, at }) = end else { return of_groups(&self.groups) };
+
+        let leaves = &self.groups[group].leaves;
+        let of_leaves: u64 = leaves[..leaf].iter().map(|bounded| bounded.leaf.summary.bytes).sum();
+        let of_keys: u64 = leaves[leaf].leaf.summaries(versions).take(at).map(|key| key.bytes).sum();
+        of_groups(&self.groups[..group]) + of_leaves + of_keys
+    }
+
+    /// The key at `offset`, if all existing keys and their values followed each other.
+    pub(super) fn seek_byte(&self, versions: &Versions, mut offset: u64) -> Option<KeyPosition> {
+        let mut contains = |summary: Summary| offset.checked_sub(summary.bytes).map(|rest| offset = rest).is_none();
+
+        let group = self.groups.iter().position(|group| contains(group.summary))?;
+        let leaves = &self.groups[group].leaves;
+        let leaf = leaves.iter().position(|bounded| contains(bounded.leaf.summary))?;
+        let at = leaves[leaf].leaf.summaries(versions).position(contains)?;
+        Some(KeyPosition { group, leaf, at })
     }
 
     /// Frees a part of the index of a replaced key space.

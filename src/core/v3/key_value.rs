@@ -176,6 +176,12 @@ impl KeyValue {
         self.location().map_or_else(|| self.parts().value.len(), |location| location.length as usize)
     }
 
+    /// The length of the key and the value.
+    #[inline]
+    pub(crate) fn content_bytes(&self) -> u64 {
+        (self.key().len() + self.value_len()) as u64
+    }
+
     /// The same version with its value in memory. Returns `None` if `value` differs from the original one.
     #[must_use]
     pub fn with_value(&self, value: &[u8]) -> Option<Self> {

@@ -13,6 +13,7 @@
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `etcd` | the rules for etcd's entries |
 //! | `record` | versions from etcd's database, and from requests with unknown results |
+//! | `prefixes` | the size of the keys below a prefix |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
@@ -54,6 +55,7 @@ mod lost_value;
 mod needed;
 mod pinned;
 mod placement;
+mod prefixes;
 mod progress;
 mod queues;
 mod range;
@@ -91,6 +93,7 @@ pub use load::MvccLoader;
 pub(crate) use lost_value::{WithoutValue, orders_by_value};
 pub use needed::NeededValues;
 pub use pinned::{PinnedRange, PinnedReader};
+pub(crate) use prefixes::prefix_end;
 pub use range::RangeReader;
 pub use response::{Body, RangeResult, Rejection, Response};
 pub use txn::TxnReader;

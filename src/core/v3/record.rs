@@ -38,7 +38,6 @@ impl Mvcc {
             (head != NONE).then(|| &self.versions[head]).filter(|old| !old.is_deleted()).map(|old| old.kv.clone());
         debug_assert!(head == NONE || self.versions[head].revision <= self.revision, "versions are recorded in order");
 
-        let gained = i64::from(kv.is_some()) - i64::from(old.is_some());
         old.iter().for_each(|old| self.leases.detach(old.parts().lease, key));
         let id = match kv {
             Some(kv) => {
@@ -50,7 +49,7 @@ impl Mvcc {
         };
 
         match position {
-            Some(position) => self.index.set_head(position, id, self.revision, gained),
+            Some(position) => self.index.set_head(&self.versions, position, id),
             None => self.index.insert(&self.versions, id),
         }
         self.versions.log(id);

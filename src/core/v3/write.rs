@@ -136,7 +136,7 @@ impl Mvcc {
             value: if put.ignore_value { before.value } else { put.value },
             lease: if put.ignore_lease { before.lease } else { put.lease },
         };
-        let (was_there, old_lease, lease) = (old.is_some(), before.lease, parts.lease);
+        let (old_lease, lease) = (before.lease, parts.lease);
         self.notes.add(|| Note {
             kind: NoteKind::Put { lease, keeps_value: put.ignore_value },
             key: put.key,
@@ -153,7 +153,7 @@ impl Mvcc {
         changes.add_value(parts.value.len());
         let id = self.versions.insert(Version::new(kv, changes.revision, changes.count, head, false));
         match position {
-            Some(position) => self.index.set_head(position, id, changes.revision, i64::from(!was_there)),
+            Some(position) => self.index.set_head(&self.versions, position, id),
             None => self.index.insert(&self.versions, id),
         }
 
@@ -189,7 +189,7 @@ impl Mvcc {
 
         self.leases.detach(lease, key);
         let id = self.versions.insert_deletion(changes.revision, changes.count, head);
-        self.index.set_head(position, id, changes.revision, -1);
+        self.index.set_head(&self.versions, position, id);
         self.publish(id, changes);
         Some(&self.versions[head].kv)
     }

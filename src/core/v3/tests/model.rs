@@ -364,6 +364,13 @@ impl Model {
     fn assert_is(&self, store: &Mvcc) {
         assert_eq!((store.revision().get(), store.compacted().get()), (self.revision(), self.compacted));
         assert_eq!(store.keys(), self.now().len() as u64);
+        for prefix in self.now().keys().flat_map(|key| [&key[..1], key]).chain([&b""[..], b"\xff"]) {
+            let below = self.now().iter().filter(|(key, _)| key.starts_with(prefix));
+            assert_eq!(
+                store.prefix_bytes(prefix),
+                below.map(|(key, kv)| (key.len() + kv.value.len()) as u64).sum::<u64>()
+            );
+        }
         assert_eq!(store.leases(LeaseId::LEAST).map(LeaseId::get).collect::<BTreeSet<_>>(), self.leases);
         for id in &self.leases {
             let keys: Vec<&[u8]> =

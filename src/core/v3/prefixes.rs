@@ -1,0 +1,82 @@
+//! The size of a prefix: the length of its existing keys and of their current values. The index has the sums, so that a measurement
+//! takes microseconds for any number of keys.
+
+use std::collections::BTreeMap;
+
+use ringd_storage::payload::v3::{KeyRange, Op, Put, Txn, Write};
+use ringd_values::objects::ObjectKey;
+
+use super::{KeyValue, Mvcc};
+
+/// The number of keys from which [`Mvcc::largest_prefix`] chooses.
+const SAMPLES: u64 = 64;
+
+/// The [`KeyRange::end`] for all keys with a prefix.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    match prefix.iter().rposition(|&byte| byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![0],
+    }
+}
+
+/// The prefix of a Kubernetes resource, or else the first directory of the key.
+fn group_of(key: &[u8]) -> &[u8] {
+    let slash = match ObjectKey::guess(key) {
+        Some(object) => Some(object.root.len() + object.resource.len()),
+        None => (1..key.len()).find(|&at| key[at] == b'/'),
+    };
+    slash.map_or(key, |at| &key[..=at])
+}
+
+impl Mvcc {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prefix_bytes(&self, prefix: &[u8]) -> u64 {
+        let Self { index, versions, .. } = self;
+        let end = prefix_end(prefix);
+        let after = KeyRange { key: prefix, end: &end }.limit().and_then(|limit| index.seek(versions, limit));
+        index.bytes_before(versions, after) - index.bytes_before(versions, index.seek(versions, prefix))
+    }
+
+    /// The Kubernetes resource or the first directory that takes the most space, as far as samples at equal distances show.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn largest_prefix(&self) -> Option<&[u8]> {
+        let Self { index, versions, .. } = self;
+        let total = index.bytes_before(versions, None);
+
+        let mut counts = BTreeMap::<_, u32>::new();
+        for position in (0..SAMPLES).filter_map(|number| index.seek_byte(versions, total * number / SAMPLES)) {
+            *counts.entry(group_of(versions.key(index.head(position)))).or_default() += 1;
+        }
+        counts.into_iter().max_by_key(|(_, count)| *count).map(|(prefix, _)| prefix)
+    }
+
+    /// What a write would add to [`Mvcc::prefix_bytes`] at most. Of a transaction, the branch that adds more counts.
+    pub(crate) fn prefix_growth(&self, prefix: &[u8], write: &Write<'_>) -> u64 {
+        let change = match write {
+            Write::Put(put) => self.change_by_put(prefix, put),
+            Write::Txn(txn) => self.change_by_txn(prefix, txn),
+            _ => 0,
+        };
+        change.try_into().unwrap_or(0)
+    }
+
+    /// Deletions don't count, because their ranges may overlap.
+    fn change_by_txn(&self, prefix: &[u8], txn: &Txn<'_>) -> i64 {
+        let of_op = |op: &Op<'_>| match op {
+            Op::Put(put) => self.change_by_put(prefix, put),
+            Op::Txn(nested) => self.change_by_txn(prefix, nested),
+            Op::Range(_) | Op::DeleteRange(_) => 0,
+        };
+        txn.success.iter().map(of_op).sum::<i64>().max(txn.failure.iter().map(of_op).sum())
+    }
+
+    fn change_by_put(&self, prefix: &[u8], put: &Put<'_>) -> i64 {
+        if put.ignore_value || !put.key.starts_with(prefix) {
+            return 0;
+        }
+        let old_bytes = self.get(put.key, self.revision).map_or(0, KeyValue::content_bytes);
+        (put.key.len() + put.value.len()) as i64 - old_bytes.cast_signed()
+    }
+}
