@@ -35,6 +35,7 @@ pub mod grpc {
     mod calls;
     mod compaction;
     mod gateway;
+    mod kubernetes_quota;
     mod lists;
     mod passwords;
     mod permissions;

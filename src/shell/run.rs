@@ -67,6 +67,7 @@ use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
 use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::node::takeover::TakeoverPolicy;
+use crate::core::state::quota::Quotas;
 use crate::metrics::nanos;
 
 /// Time limit for connections to end when the process stops. The remaining ones are closed.
@@ -240,6 +241,11 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         open_node(config, &peer_tls, &pre_start.callers, on_progress, resources).await?;
     let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
+    node.set_quotas(Quotas {
+        state_bytes: memory.ceilings.quota,
+        pending_bytes: memory.ceilings.writes_pending,
+        prefixes: Vec::new(),
+    });
     node.set_takeover_policy(TakeoverPolicy {
         is_manual: config.is_takeover_manual,
         quota_bytes: memory.ceilings.quota,

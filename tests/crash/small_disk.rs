@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use ringd_testkit::{Instance, LoopDisk, Server, wait_until};
+use ringd_messages::v3::CompactionRequest;
+use ringd_testkit::v3::{delete_request, put_request, revision};
+use ringd_testkit::{Instance, LoopDisk, Server, wait_for, wait_until};
 
 use crate::tools::archiving::{show, stop};
 
@@ -102,6 +104,22 @@ fn a_full_archive_costs_no_write_and_continues_when_it_has_space() {
     let log = stop(server);
     assert_eq!(show(&archive, "/last"), "1", "{log}");
     assert!(show(&archive, "/0") == value(79), "{log}");
+}
+
+#[test]
+fn kubernetes_can_compact_data_that_is_too_large_for_the_disk() {
+    let disk = LoopDisk::new(96 << 20);
+    let instance = Instance::at(&disk.mount.join("data"));
+    let (server, client) = (instance.start(), instance.grpc());
+    let report = put_request("/registry/reports/a", &"x".repeat(VALUE_BYTES));
+    wait_until("a full disk", || {
+        client.call(&report).is_err() && server.stderr().contains("only disk space for snapshots")
+    });
+
+    wait_until("a deletion", || client.call(&delete_request("/registry/reports/a", "")).is_ok());
+    let put = wait_for("the write before a compaction", || client.call(&put_request("compact_rev_key", "1")).ok());
+    client.call(&CompactionRequest { revision: revision(&put.header), physical: true }).expect("a compaction");
+    wait_until("free space", || client.call(&report).is_ok());
 }
 
 #[test]

@@ -121,6 +121,8 @@ fn data_above_the_quota_keeps_the_trial_running() {
     wait_until("the metric", || cluster.metric(1, "ringd_replacement_failed_checks{check=\"quota\"}") == 1.0);
     assert!(String::from_utf8_lossy(&cluster.ctl(1, &["endpoint", "status"]).stdout).contains("failed checks: quota"));
     cluster.take_over(0, &["--yes"], Err("these checks fail: quota"));
+    let refused = cluster.grpc(1).call(&put_request("compact_rev_key", "1")).expect_err("a trial has etcd's rules");
+    assert_eq!(refused.message, "etcdserver: mvcc: database space exceeded");
 
     let mut browser = Browser::start();
     browser.open(&format!("http://{}/ui/", cluster.nodes[1].address()));

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use prost::DecodeError;
 
 use super::proto::Malformed;
+use crate::core::state::quota::PrefixQuota;
 use crate::core::v3::Rejection;
 use crate::core::v3::auth::AuthStoreRejection;
 
@@ -91,6 +92,15 @@ impl Status {
     pub fn as_text(&self) -> String {
         format!("rpc error: code = {:?} desc = {}", self.code, self.message)
     }
+}
+
+/// The error for a write that would exceed the quota of a prefix.
+pub(crate) fn prefix_full(PrefixQuota { prefix, bytes }: &PrefixQuota) -> Status {
+    let text = format!(
+        "etcdserver: the write would exceed the quota of {bytes} bytes for the prefix {prefix}; delete keys with this prefix, \
+         or raise --ringd-quota-prefix"
+    );
+    Status::new(Code::ResourceExhausted, text)
 }
 
 impl From<Malformed> for Status {

@@ -35,6 +35,8 @@ use crate::state::install::Installer;
 use crate::state::machine::{Applied, Machine};
 
 mod access;
+#[doc(hidden)]
+pub mod admission;
 mod announcements;
 mod availability;
 mod comparison;
@@ -66,6 +68,7 @@ mod trial;
 pub mod turn;
 mod values;
 
+use admission::WriteLimits;
 use announcements::Announcements;
 use availability::Availability;
 pub use comparison::ComparisonPolicy;
@@ -140,6 +143,7 @@ pub struct Node {
     installer: Installer,
     values: Values,
     memory: Memory,
+    limits: WriteLimits,
     comparison: Comparison,
     /// Set while this member removes the erased history from its files.
     erasure: Option<OwnErasure>,
@@ -194,6 +198,7 @@ impl Node {
             installer: Installer::new(store_options),
             values: Values::default(),
             memory: Memory::new(id),
+            limits: WriteLimits::default(),
             comparison,
             erasure: None,
             trial,
@@ -364,6 +369,7 @@ impl Node {
 
         // The consequences of the applied entries.
         self.memory.update_quota(&self.shared)?;
+        self.limits.update(&self.shared.machine);
         self.values.request_needed(&mut self.shared.machine, effects);
         self.shared.machine.notify_watchers(effects);
         self.installer.update(self.shared.replica.installing(), effects.install);

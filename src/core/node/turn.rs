@@ -73,6 +73,11 @@ impl<M: Medium> MemberCore<'_, M> {
         }
         node.poll_effects(*now, effects);
 
+        // The writes that lack room may arrive through other members.
+        if node.is_over_quota() || log.is_full() {
+            node.mvcc().urge_compaction();
+        }
+
         // The only voter keeps running, because its memory has the only complete copy of the data.
         if log.has_lost_segment() && !node.shared.is_only_voter() {
             let message = "the log lacks entries that this member has acknowledged: start it again to repair it";

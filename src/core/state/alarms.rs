@@ -1,6 +1,6 @@
 //! The active alarms of the v3 API, as replicated through the log.
 //!
-//! The code that accepts clients' requests checks the alarms. A member without disk space rejects writes even without an alarm.
+//! `node/admission.rs` checks the alarms. A member without disk space rejects writes even without an alarm.
 
 use std::collections::BTreeSet;
 

@@ -16,8 +16,8 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::mutation::ProgressMutation;
 use ringd_storage::payload::v3::{Op, Put, Txn, Write};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
-use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
+use super::priority::precedes_compaction;
 use crate::v2::Store;
 use crate::v3::Mvcc;
 
@@ -26,11 +26,6 @@ const RESERVE_DIVISOR: u64 = 8;
 /// The alarm ends when this fraction of the quota is free, so that writes and deletions at the quota don't change the alarm with
 /// each request.
 const CLEAR_DIVISOR: u64 = 20;
-/// kube-apiserver compacts only after it has written this key.
-const COMPACTION_KEY: &[u8] = b"compact_rev_key";
-/// Maximum number of versions of [`COMPACTION_KEY`] since the last compaction that are exempt from the quota. kube-apiserver
-/// needs two.
-const COMPACTION_VERSIONS_MAX: u64 = 64;
 
 /// What the memory of one member can hold, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,14 +102,13 @@ impl MemoryNeed {
     }
 
     fn of_put(put: &Put<'_>, mvcc: &Mvcc) -> Self {
-        let current = mvcc.get(put.key, mvcc.revision()).map(|kv| kv.parts());
-        if put.key == COMPACTION_KEY && put.value.len() < LONG_VALUE_BYTES {
-            let compacted = mvcc.get(put.key, mvcc.compacted()).map_or(0, |kv| kv.parts().version);
-            if current.as_ref().map_or(0, |parts| parts.version).abs_diff(compacted) < COMPACTION_VERSIONS_MAX {
-                return Self::Exempt;
-            }
+        if precedes_compaction(put, mvcc) {
+            Self::Exempt
+        } else if mvcc.get(put.key, mvcc.revision()).is_some() {
+            Self::Replaces
+        } else {
+            Self::Adds
         }
-        if current.is_some() { Self::Replaces } else { Self::Adds }
     }
 }
 
@@ -238,6 +232,7 @@ mod tests {
     use ringd_storage::ids::{Term, UnixNanos};
 
     use super::*;
+    use crate::state::priority::{COMPACTION_KEY, COMPACTION_VERSIONS_MAX};
     use crate::v3::ApplyContext;
 
     /// The quota at member 0, whose capacity is `own`. Member 9 is a learner without memory.

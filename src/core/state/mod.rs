@@ -1,5 +1,5 @@
 //! The replicated state as a whole. [`machine`] applies entries to it, and [`install`] loads it from a snapshot. The parts that
-//! belong to neither key space are here, too, and so are its hash and its quota.
+//! belong to neither key space are here, too, and so are its hash and its quotas.
 //!
 //! It may use `raft`, `cluster`, `v2`, `v3`, `etcd` and `history::notes`.
 
@@ -8,5 +8,7 @@ pub mod erasure;
 pub mod install;
 pub mod machine;
 pub mod memory_quota;
+pub(crate) mod priority;
+pub mod quota;
 pub mod root_account;
 pub mod state_hash;

@@ -1,9 +1,9 @@
 //! The size of a prefix: the length of its existing keys and of their current values. The index has the sums, so that a measurement
 //! takes microseconds for any number of keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringd_storage::payload::v3::{KeyRange, Op, Put, Txn, Write};
+use ringd_storage::payload::v3::{KeyRange, Op, Put, Write};
 use ringd_values::objects::ObjectKey;
 
 use super::{KeyValue, Mvcc};
@@ -54,29 +54,68 @@ impl Mvcc {
 
     /// What a write would add to [`Mvcc::prefix_bytes`] at most. Of a transaction, the branch that adds more counts.
     pub(crate) fn prefix_growth(&self, prefix: &[u8], write: &Write<'_>) -> u64 {
+        let of_branch = |ops| self.change_by_puts(prefix, ops) - self.deleted_bytes(prefix, ops);
         let change = match write {
             Write::Put(put) => self.change_by_put(prefix, put),
-            Write::Txn(txn) => self.change_by_txn(prefix, txn),
+            Write::Txn(txn) => of_branch(&txn.success).max(of_branch(&txn.failure)),
             _ => 0,
         };
         change.try_into().unwrap_or(0)
     }
 
-    /// Deletions don't count, because their ranges may overlap.
-    fn change_by_txn(&self, prefix: &[u8], txn: &Txn<'_>) -> i64 {
+    /// What the operations free at least. Ranges and nested transactions don't count, because they may delete the same keys.
+    fn deleted_bytes(&self, prefix: &[u8], ops: &[Op<'_>]) -> i64 {
+        let keys = ops.iter().filter_map(|op| match op {
+            Op::DeleteRange(delete) if delete.range.is_one() => Some(delete.range.key),
+            _ => None,
+        });
+        let keys: BTreeSet<_> = keys.filter(|key| key.starts_with(prefix)).collect();
+        keys.into_iter().map(|key| self.current_bytes(key)).sum()
+    }
+
+    fn change_by_puts(&self, prefix: &[u8], ops: &[Op<'_>]) -> i64 {
         let of_op = |op: &Op<'_>| match op {
             Op::Put(put) => self.change_by_put(prefix, put),
-            Op::Txn(nested) => self.change_by_txn(prefix, nested),
+            Op::Txn(txn) => self.change_by_puts(prefix, &txn.success).max(self.change_by_puts(prefix, &txn.failure)),
             Op::Range(_) | Op::DeleteRange(_) => 0,
         };
-        txn.success.iter().map(of_op).sum::<i64>().max(txn.failure.iter().map(of_op).sum())
+        ops.iter().map(of_op).sum()
     }
 
     fn change_by_put(&self, prefix: &[u8], put: &Put<'_>) -> i64 {
         if put.ignore_value || !put.key.starts_with(prefix) {
             return 0;
         }
-        let old_bytes = self.get(put.key, self.revision).map_or(0, KeyValue::content_bytes);
-        (put.key.len() + put.value.len()) as i64 - old_bytes.cast_signed()
+        (put.key.len() + put.value.len()) as i64 - self.current_bytes(put.key)
+    }
+
+    fn current_bytes(&self, key: &[u8]) -> i64 {
+        self.get(key, self.revision).map_or(0, KeyValue::content_bytes).cast_signed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::{Term, UnixNanos};
+
+    use super::*;
+    use crate::v3::ApplyContext;
+
+    #[test]
+    fn the_largest_prefix_is_a_resource_or_a_first_directory() {
+        let mut mvcc = Mvcc::new(0);
+        let context = ApplyContext { at: UnixNanos::ZERO, term: Term::new(1), is_awaited: false };
+        assert_eq!(mvcc.largest_prefix(), None);
+
+        let prefixes = ["/registry/events/", "jobs/", "/tenant/shop.example/reports/", "/app/"];
+        for (prefix, value_bytes) in prefixes.into_iter().zip([100, 400, 1600, 6400]) {
+            let keys: Vec<_> = (0..50).map(|number| format!("{prefix}n{}/k{number}", number % 7)).collect();
+            for key in &keys {
+                mvcc.apply(&Write::Put(Put::new(key.as_bytes(), &vec![0; value_bytes])), context).unwrap().unwrap();
+            }
+
+            assert_eq!(mvcc.largest_prefix(), Some(prefix.as_bytes()));
+            assert_eq!(mvcc.prefix_bytes(prefix.as_bytes()), (keys.concat().len() + 50 * value_bytes) as u64);
+        }
     }
 }

@@ -39,6 +39,8 @@ impl Deliveries {
 /// The results that have yet to be delivered to clients.
 pub struct ClientOutbox {
     pending: RefCell<Deliveries>,
+    /// Connections with writes that wait for their admission. May contain closed connections and duplicates.
+    waiting: RefCell<Vec<(u32, u32)>>,
     /// There are results to deliver.
     pub due: Notify,
     /// Number of v2 events that were taken from this outbox, but not delivered yet. Updated by `clients/fan_out.rs`.
@@ -62,6 +64,7 @@ impl ClientOutbox {
     pub fn new(node: &Node) -> Self {
         Self {
             pending: RefCell::default(),
+            waiting: RefCell::default(),
             due: Notify::default(),
             events_waiting: Cell::default(),
             raft_position: Cell::new(raft_position(node)),
@@ -78,6 +81,16 @@ impl ClientOutbox {
         if self.auth_version.replace(auth_version) != auth_version {
             self.wake_all();
         }
+
+        let mut waiting = self.waiting.borrow_mut();
+        if !waiting.is_empty() && node.can_recheck_writes() {
+            self.pending.borrow_mut().recheck.append(&mut waiting);
+        }
+    }
+
+    /// Adds a connection to [`Deliveries::recheck`] after a later turn.
+    pub(super) fn recheck_later(&self, connection: (u32, u32)) {
+        self.waiting.borrow_mut().push(connection);
     }
 
     /// Number of events that are not delivered yet. Events of the v3 API don't count, because watchers read them from
@@ -87,7 +100,7 @@ impl ClientOutbox {
     }
 
     /// Adds the results of a turn.
-    pub fn add(&self, effects: &mut Effects, mut recheck: Vec<(u32, u32)>) {
+    pub fn add(&self, effects: &mut Effects) {
         self.own_reads.borrow_mut().retain(|token| !effects.reads_ready.contains(token));
 
         let mut pending = self.pending.borrow_mut();
@@ -96,7 +109,6 @@ impl ClientOutbox {
         pending.reads.extend(effects.reads_ready.drain(..).map(|token| (token, true)));
         pending.reads.extend(effects.reads_failed.drain(..).map(|token| (token, false)));
         pending.ended.append(&mut effects.lost_watchers);
-        pending.recheck.append(&mut recheck);
         if !pending.is_empty() {
             self.due.notify();
         }

@@ -23,16 +23,15 @@ use super::poison::Poison;
 use super::slowness;
 use super::values::ValueFiles;
 use crate::core::cluster::cluster_version;
-use crate::core::disk::log_manager::{Admission, LogManager, SizeChange};
+use crate::core::disk::log_manager::LogManager;
 use crate::core::effects::{Effects, Notice};
 use crate::core::etcd::trial::Stage;
 use crate::core::event::{ClientToken, ComparisonResult, ErasureTask, Install, LostValueConsequence};
 use crate::core::input::Input;
 use crate::core::node::Node;
+use crate::core::node::admission::{ClientWrite, Obstacle, Verdict};
 use crate::core::node::turn::MemberCore;
 use crate::core::raft::message::PeerMessage;
-use crate::core::raft::proposals::PROPOSAL_OVERHEAD_BYTES;
-use crate::core::state::memory_quota::MemoryNeed;
 use crate::history::index::ChangeIndex;
 use crate::history::progress::LogProgress;
 use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
@@ -180,30 +179,24 @@ impl LocalMember {
         self.wake.notify();
     }
 
-    /// Checks whether a client's write can be proposed: against the quota, the memory limits, and the disk space for
-    /// the log. `bytes` is the size of the request, and `growth` the size that it may add to the state. After
-    /// [`Admission::Later`], the connection with this slot and generation is notified when the check can be repeated.
+    /// Calls [`Node::admit_write`], and counts rejections. After [`Obstacle::Later`], the connection with this slot and generation is
+    /// notified when the check can be repeated.
     #[inline]
-    pub fn admit_write(
-        &self,
-        (slot, generation): (u32, u32),
-        bytes: usize,
-        growth: u64,
-        change: impl Fn(&Node) -> SizeChange,
-        need: impl FnOnce(&Node) -> MemoryNeed,
-    ) -> Admission {
-        let node = self.node.borrow();
-        let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
-        let admission = match node.admit_to_memory(|| need(&node)) {
-            Admission::Yes => self.memory.admit(&node, cost, || change(&node) != SizeChange::Grows),
-            scarce => scarce,
-        };
-        match admission {
-            Admission::Yes => return self.disk.admit_with(bytes, || change(&node)),
-            Admission::Later => self.memory.wait(slot, generation),
-            Admission::Refused(_) => {}
+    pub fn admit_write(&self, connection: (u32, u32), write: ClientWrite<'_>, bytes: usize) -> Verdict {
+        let verdict = self.node.borrow().admit_write(&mut self.disk.log.borrow_mut(), write, bytes);
+        match verdict {
+            Ok(()) => {}
+            Err(Obstacle::Later) => {
+                self.outbox.recheck_later(connection);
+                // A write that waits for the log changes the plan.
+                self.disk.change(|_| ());
+            }
+            Err(obstacle) => {
+                let is_quota = matches!(obstacle, Obstacle::OverQuota | Obstacle::PrefixFull(_));
+                self.metrics.write_rejected(is_quota, obstacle == Obstacle::Overload);
+            }
         }
-        admission
+        verdict
     }
 
     /// Proposes the write of a client that has arrived at `now`. `client` is stored in the log entry to identify the
@@ -265,18 +258,12 @@ impl LocalMember {
 
         let node = self.node.borrow();
         let newly_applied = node.applied().get() - applied_before.get();
-        self.memory.note_disarm_count(node.alarms().disarm_count());
-        self.memory.update_alarm(node.quota_bytes());
-        if self.memory.is_over_quota() || self.disk.is_full() {
-            node.mvcc().urge_compaction();
-        }
         self.memory.warnings.update(&node);
         self.disk.is_log_long.set(node.is_log_long());
 
         let (applied, erasure) = (node.applied(), node.erasure());
         self.applied.set_erased(erasure.until(), erasure.entry(), erasure.is_pending_on(node.config().id));
 
-        let recheck = self.memory.take_waiting(&node);
         self.outbox.update(&node);
         drop(node);
 
@@ -319,7 +306,7 @@ impl LocalMember {
             self.metrics.batch_entries.observe(entries);
         }
 
-        self.outbox.add(&mut effects, recheck);
+        self.outbox.add(&mut effects);
         if let Some(install) = effects.install.take() {
             self.snapshots.install.set(Some(install));
             self.snapshots.install_wanted.notify();

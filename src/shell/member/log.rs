@@ -129,15 +129,9 @@ impl Disk {
         response
     }
 
-    /// Checks whether the log has space for a write that needs no check of the quota. See [`LogManager::admit`].
+    /// Checks whether the log has space for a write of the member itself. See [`LogManager::admit`].
     pub fn admit(&self, bytes: usize, change: SizeChange) -> Admission {
-        self.admit_with(bytes, || change)
-    }
-
-    /// Like [`Self::admit`], but only calls `change` if space is short.
-    #[inline]
-    pub(super) fn admit_with(&self, bytes: usize, change: impl FnOnce() -> SizeChange) -> Admission {
-        let admission = self.log.borrow_mut().admit(bytes, change);
+        let admission = self.log.borrow_mut().admit(bytes, || change);
         // Only a write that waits changes the plan.
         if admission == Admission::Later {
             self.change(|_| ());

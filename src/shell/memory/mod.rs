@@ -1,6 +1,6 @@
 //! All decisions about memory: how it is divided, who may take how much, and what happens when the process grows too large.
 //!
-//! [`size`] and [`budget`] divide `--ringd-memory`. The core limits the data ([`crate::core::state::memory_quota`]), and [`limits`] and
+//! [`size`] and [`budget`] divide `--ringd-memory`. The core limits the data ([`crate::core::node::admission`]), and [`limits`] and
 //! [`pool`] enforce the other parts by counting bytes. Counts miss the overhead of the allocator and the kernel, so [`guard`]
 //! also measures the process.
 //!

@@ -18,18 +18,19 @@ use std::ops::ControlFlow;
 use ringd_core::cluster::bootstrap::bootstrap_log;
 use ringd_core::cluster::membership::Member;
 use ringd_core::disk::ledger::Ledger;
-use ringd_core::disk::log_manager::{Admission, LogManager, SizeChange};
+use ringd_core::disk::log_manager::LogManager;
 use ringd_core::disk::retention::KeepPolicy;
 use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd_core::event::{Install, SnapshotSummary};
 use ringd_core::input::Input;
+use ringd_core::node::admission::{ClientWrite, Verdict};
 use ringd_core::node::log_reads::LogRead;
 use ringd_core::node::turn::MemberCore;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd_core::raft::entries::ReadyNumber;
 use ringd_core::raft::message::PeerMessage;
 use ringd_core::state::install::{State, StateLoader};
-use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
+use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_core::v2::{NodeRef, StoreOptions};
 use ringd_core::v3::KeyValue;
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
@@ -500,13 +501,9 @@ impl MemberProcess {
         true
     }
 
-    /// Whether a write of this size is accepted. The shell checks the same before it proposes a write.
-    pub fn admit(&mut self, bytes: usize, change: SizeChange, need: MemoryNeed) -> Admission {
-        let admission = self.node.admit_to_memory(|| need);
-        if admission != Admission::Yes {
-            return admission;
-        }
-        self.log.admit(bytes, || change)
+    /// Whether a write of this size is accepted.
+    pub(crate) fn admit_write(&mut self, bytes: usize, write: ClientWrite<'_>) -> Verdict {
+        self.node.admit_write(&mut self.log, write, bytes)
     }
 
     /// Processes a message of another member. Returns `false` if it is dropped, because the log has no space for its entries.

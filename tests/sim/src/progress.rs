@@ -5,8 +5,9 @@
 //! 3. A member catches up with one snapshot, unless a fault interferes, or the writes are faster than the transfer.
 //! 4. That takes little longer than the transfer.
 
-use ringd_core::disk::log_manager::{PlanNotice, WriteRejection};
+use ringd_core::disk::log_manager::PlanNotice;
 use ringd_core::input::Input;
+use ringd_core::node::admission::Obstacle;
 use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::ids::{MemberId, RaftIndex};
 
@@ -157,11 +158,11 @@ impl Simulation {
         }
     }
 
-    pub(crate) fn note_refusal(&mut self, host: HostId, why: WriteRejection) {
+    pub(crate) fn note_refusal(&mut self, host: HostId, why: Obstacle) {
         match why {
-            WriteRejection::DiskFull => self.check_refusal_for_space(host),
-            WriteRejection::OverQuota => self.mark(Mark::FullMemory),
-            WriteRejection::Overload => {}
+            Obstacle::DiskFull => self.check_refusal_for_space(host),
+            Obstacle::OverQuota => self.mark(Mark::FullMemory),
+            Obstacle::Later | Obstacle::PrefixFull(_) | Obstacle::Corrupt | Obstacle::Overload => {}
         }
     }
 

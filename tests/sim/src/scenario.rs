@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringd_core::cluster::membership::{Member, MemberChange};
-use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
-use ringd_core::state::memory_quota::MemoryNeed;
+use ringd_core::node::admission::ClientWrite;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
@@ -458,9 +457,7 @@ impl ScenarioRunner {
                     expires_at: ttl.map(|ttl| UnixNanos::new(wall.get() + ttl)),
                 };
                 let process = self.sim.hosts[at].process.as_mut().expect("a running process");
-                let effect = SizeChange::of(&write, process.node.store());
-                let need = MemoryNeed::of_v2(&write, process.node.store());
-                if process.admit(path.len() + write.value.len(), effect, need) == Admission::Yes {
+                if process.admit_write(path.len() + write.value.len(), ClientWrite::V2(&write)).is_ok() {
                     self.sim.give_input(host, Input::Propose { token, command: Command::Keys(write) });
                 } else {
                     self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);

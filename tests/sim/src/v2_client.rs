@@ -4,10 +4,9 @@
 //! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
-use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
-use ringd_core::state::memory_quota::MemoryNeed;
+use ringd_core::node::admission::{ClientWrite, Obstacle};
 use ringd_core::v2::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
@@ -268,22 +267,19 @@ impl Simulation {
         if let V2Request::SetWithTtl(_, ttl) | V2Request::Refresh(_, ttl) = &pending.request {
             self.checkers.deadlines.request(path.as_bytes(), pending.value, pending.begun + ttl * MILLI);
         }
-        let effect = match &pending.request {
-            V2Request::Auth(_) => SizeChange::Unchanged,
-            _ => SizeChange::of(&write, process.node.store()),
+        let checked = match &pending.request {
+            V2Request::Auth(_) => ClientWrite::Auth { can_grow: true },
+            _ => ClientWrite::V2(&write),
         };
-        let need = MemoryNeed::of_v2(&write, process.node.store());
-        let admission = process.admit(path.len() + write.value.len(), effect, need);
-        if let Admission::Refused(why) = admission {
+        let admission = process.admit_write(path.len() + write.value.len(), checked);
+        if let Err(why) = admission {
             self.note_refusal(host, why);
         }
         match admission {
-            Admission::Yes
-                if matches!(pending.request, V2Request::Auth(_)) && !self.begin_v2_auth_change(host, token) =>
-            {
+            Ok(()) if matches!(pending.request, V2Request::Auth(_)) && !self.begin_v2_auth_change(host, token) => {
                 self.send_v2_response(token, V2Response::NotDone);
             }
-            Admission::Yes => {
+            Ok(()) => {
                 self.mark_arrived(number);
                 match &pending.request {
                     V2Request::Auth(change) => {
@@ -293,11 +289,11 @@ impl Simulation {
                     _ => self.propose_for_client(host, token, Command::Keys(write)),
                 }
             }
-            Admission::Refused(_) => self.send_v2_response(token, V2Response::NotDone),
-            Admission::Later => {
+            Err(Obstacle::Later) => {
                 self.queue.plan(self.now + 20 * MILLI, SimEvent::RequestArrives(number, seq));
                 self.plan_file_work(host);
             }
+            Err(_) => self.send_v2_response(token, V2Response::NotDone),
         }
     }
 

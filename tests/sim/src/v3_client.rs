@@ -9,11 +9,11 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
+use ringd_core::node::admission::{ClientWrite, Obstacle};
 use ringd_core::outcome::{ProposalFailure, ProposalOutcome};
-use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
+use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_core::v3::auth::AuthStoreRejection;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
@@ -476,23 +476,21 @@ impl Simulation {
             }
             return;
         };
-        let effect = if keys.is_empty() { SizeChange::Shrinks } else { SizeChange::Grows };
-        let need = MemoryNeed::of_v3(&write, process.node.mvcc());
-        match process.admit(2 * value.len() + 200, effect, need) {
-            Admission::Yes => {
+        match process.admit_write(2 * value.len() + 200, ClientWrite::V3(&write)) {
+            Ok(()) => {
                 pending.arrived = true;
                 let auth = process.node.mvcc().auth();
                 let by = By { user: "root", revision: auth.revision() };
                 let command = if auth.is_enabled() { Command::V3By { by, write } } else { Command::V3(write) };
                 self.give_input(host, Input::Propose { token, command });
             }
-            Admission::Refused(why) => {
-                self.note_refusal(host, why);
-                self.send_v3_response(token, V3Response::NotDone);
-            }
-            Admission::Later => {
+            Err(Obstacle::Later) => {
                 self.plan_v3_client_event(number, 20 * MILLI, V3ClientEvent::Arrive(seq));
                 self.plan_file_work(host);
+            }
+            Err(why) => {
+                self.note_refusal(host, why);
+                self.send_v3_response(token, V3Response::NotDone);
             }
         }
     }

@@ -21,7 +21,7 @@ pub use kubernetes::undo;
 /// The Kubernetes objects among the keys, in any root.
 #[doc(hidden)]
 pub mod objects {
-    pub use crate::kubernetes::keys::{ObjectKey, may_belong_to};
+    pub use crate::kubernetes::keys::{ObjectKey, ROOT, may_belong_to};
     pub use crate::kubernetes::manifest::Manifest;
     pub use crate::kubernetes::object::{
         Object, begins_deletion, belongs_to, has_deletion_begun, is_unfinished_job, needed_key,

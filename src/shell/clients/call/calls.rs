@@ -20,11 +20,9 @@ use super::state::{Call, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer, Writers};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
-use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::event::ClientToken;
 use crate::core::input::Input;
-use crate::core::node::Node;
-use crate::core::state::memory_quota::MemoryNeed;
+use crate::core::node::admission::{ClientWrite, Obstacle, Verdict};
 use crate::core::step::Step;
 use crate::core::v3::WatcherId;
 use crate::core::v3::auth::Login;
@@ -36,7 +34,6 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::unavailable;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
-use crate::shell::memory::limits::AUTH_FREE_BYTES;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::{NoRoom, Reservation};
 use crate::shell::memory::responses::ResponseMemory;
@@ -249,47 +246,33 @@ impl Calls {
         self.conn.responses.set_waiting(self.transport.waiting_bytes());
     }
 
-    /// Checks whether a write can be proposed. `growth` is the size that the write may add to the state. Rejected
-    /// writes are counted in the metrics.
-    pub fn admit(
-        &self,
-        bytes: usize,
-        growth: u64,
-        change: impl Fn(&Node) -> SizeChange,
-        need: impl FnOnce(&Node) -> MemoryNeed,
-    ) -> Admission {
-        let admission = self.front.member.admit_write(self.conn.id(), bytes, growth, change, need);
-        if let Admission::Refused(rejection) = admission {
-            let (quota, overload) = (rejection == WriteRejection::OverQuota, rejection == WriteRejection::Overload);
-            self.front.member.metrics.write_rejected(quota, overload);
-        }
-        admission
+    /// Checks whether a write of `bytes` can be proposed.
+    #[inline]
+    pub fn admit(&self, write: ClientWrite<'_>, bytes: usize) -> Verdict {
+        self.front.member.admit_write(self.conn.id(), write, bytes)
     }
 
-    /// Checks whether a change of users and roles can be proposed. `can_grow` tells whether it may need more memory.
-    pub fn admit_auth(&self, bytes: usize, can_grow: bool) -> Admission {
-        if can_grow && self.front.member.node.borrow().auth_bytes() > AUTH_FREE_BYTES {
-            self.admit(bytes, bytes as u64, |_| SizeChange::Grows, |_| MemoryNeed::Adds)
-        } else {
-            self.admit_administration(bytes)
+    /// Like [`Calls::admit`], for a call of the v3 API. Returns false if the call has to wait.
+    pub fn admit_v3(&self, write: ClientWrite<'_>, bytes: usize) -> Result<bool, Status> {
+        match self.admit(write, bytes) {
+            verdict if unavailable::refuses_write(self.front, verdict) => Err(REFUSED),
+            Ok(()) => Ok(true),
+            Err(Obstacle::Later) => Ok(false),
+            Err(Obstacle::DiskFull | Obstacle::OverQuota) => Err(status::NO_SPACE),
+            Err(Obstacle::PrefixFull(position)) => {
+                Err(status::prefix_full(&self.front.member.node.borrow().quotas().prefixes[position]))
+            }
+            Err(Obstacle::Corrupt) => Err(status::CORRUPT),
+            Err(Obstacle::Overload) => Err(status::TOO_MANY_REQUESTS),
         }
-    }
-
-    /// Checks whether a change of members or alarms can be proposed. Only the disk limits them, because operators may
-    /// need them to resolve an overload.
-    pub fn admit_administration(&self, bytes: usize) -> Admission {
-        self.front.member.disk.admit(bytes, SizeChange::Unchanged)
     }
 
     /// Calls `propose` if a change of members or alarms can be proposed for a call of the v3 API.
     pub fn administrate(&mut self, bytes: usize, propose: impl FnOnce(&mut Self)) -> CallResult {
-        match self.admit_administration(bytes) {
-            admission if unavailable::refuses_write(self.front, admission) => return Err(REFUSED),
-            Admission::Yes => propose(self),
-            Admission::Later => return Ok(Next::AfterRoom),
-            Admission::Refused(WriteRejection::Overload) => return Err(status::TOO_MANY_REQUESTS),
-            Admission::Refused(_) => return Err(status::NO_SPACE),
+        if !self.admit_v3(ClientWrite::Administration, bytes)? {
+            return Ok(Next::AfterRoom);
         }
+        propose(self);
         Ok(Next::Served)
     }
 

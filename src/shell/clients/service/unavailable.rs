@@ -7,18 +7,17 @@ use super::v2::watch::PathWatch;
 use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{MEMBER_BEHIND, Status};
-use crate::core::disk::log_manager::{Admission, WriteRejection};
+use crate::core::node::admission::{Obstacle, Verdict};
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::failure::REFUSED;
 use crate::shell::clients::call::long::Lifetime;
 use crate::shell::clients::call::state::Call;
 use crate::shell::clients::frontend::Frontend;
 
-/// Whether a write is refused. A lack of space keeps its own error, which names the remedy.
+/// Whether a write is refused. A lack of space and an alarm keep their own errors, which name the remedy.
 #[inline]
-pub fn refuses_write(front: &Frontend, admission: Admission) -> bool {
-    front.is_unavailable()
-        && !matches!(admission, Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota))
+pub fn refuses_write(front: &Frontend, verdict: Verdict) -> bool {
+    front.is_unavailable() && matches!(verdict, Ok(()) | Err(Obstacle::Later | Obstacle::Overload))
 }
 
 /// The error for a call of the v3 API that is rejected whatever its request is.

@@ -12,7 +12,7 @@ use super::table::TABLE;
 use super::text;
 
 /// The default of `--etcd-prefix`.
-pub(crate) const ROOT: &str = "/registry/";
+pub const ROOT: &str = "/registry/";
 /// Deeper keys aren't objects. The key of a container can also be an object in a shorter root, so this limits the rules' recursion.
 const DEPTH_MAX: usize = 24;
 

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::leases::{REQUEST_LIMIT, RETRY_PAUSE};
 use crate::api::access::Requirement;
 use crate::core::cluster::membership::{MemberChange, MemberRejection};
-use crate::core::disk::log_manager::Admission;
 use crate::core::input::Input;
+use crate::core::node::admission::ClientWrite;
 use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::shell::auth::access::PermissionCheck;
 use crate::shell::clients::CallId;
@@ -91,7 +91,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, id: &[u8], out: &mut Vec<u8
     let (status, text) = match (learner, permission) {
         (None, _) => (404, "membership: ID not found\n"),
         (_, PermissionCheck::Ask(_) | PermissionCheck::Denied) => (401, "etcdserver: permission denied\n"),
-        _ if calls.admit_administration(id.len()) != Admission::Yes => (503, "the log has no space\n"),
+        _ if calls.admit(ClientWrite::Administration, id.len()).is_err() => (503, "the log has no space\n"),
         (Some(learner), PermissionCheck::Granted(_)) => {
             let token = calls.expect_result(call.id, WritePurpose::Http(Form::Promotion, call.context));
             front.member.input(Input::Members { token, change: MemberChange::Promote(learner) });

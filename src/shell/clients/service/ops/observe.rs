@@ -75,7 +75,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         last_rejoin_seconds: generation.at.get() / 1_000_000_000,
         store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
-        over_quota: front.member.memory.is_over_quota() || node.memory_quota().is_full(),
+        over_quota: node.is_over_quota() || node.memory_quota().is_full(),
         fixed_memory_bytes: node.fixed_memory().total(),
         memory_capacity_bytes: node.memory_quota().capacity().fixed,
         memory_quota_bytes: node.memory_quota().limit(),
@@ -160,6 +160,6 @@ fn mvcc(store: &Mvcc) -> MvccCounts {
 
 /// Whether writes that enlarge the key space are rejected, because it exceeds its quota, or the memory or the disk is full.
 pub fn has_no_space(front: &Frontend) -> bool {
-    let member = &front.member;
-    member.memory.is_over_quota() || member.node.borrow().memory_quota().is_full() || member.disk.is_full()
+    let node = front.member.node.borrow();
+    node.is_over_quota() || node.memory_quota().is_full() || front.member.disk.is_full()
 }

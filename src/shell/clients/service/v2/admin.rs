@@ -8,9 +8,9 @@ use crate::api::v2::auth::{self, INSUFFICIENT, INVALID_PATH};
 use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;
 use crate::core::cluster::membership::{MemberChange, MemberRejection};
-use crate::core::disk::log_manager::{Admission, WriteRejection};
 use crate::core::event::ClientToken;
 use crate::core::input::Input;
+use crate::core::node::admission::{ClientWrite, Obstacle, Verdict};
 use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::v2::auth::V2AuthRejection;
 use crate::shell::auth::credentials::Api;
@@ -238,8 +238,8 @@ impl AdminCall<'_> {
                     return Next::Served;
                 }
                 let form = Form::Members(Box::new(change.clone()));
-                let admission = self.calls.admit_administration(body.len());
-                self.propose(form, admission, |token| Input::Members { token, change })
+                let verdict = self.calls.admit(ClientWrite::Administration, body.len());
+                self.propose(form, verdict, |token| Input::Members { token, change })
             }
             Err(error) => self.reject(&error),
         }
@@ -263,8 +263,8 @@ impl AdminCall<'_> {
             conn.sign(sender.user(), head.user_agent, head.trace(), front.log_clients)
         };
         let can_grow = front.member.node.borrow().auth().can_grow(&write);
-        let admission = self.calls.admit_auth(bytes, can_grow);
-        self.propose(Form::Auth, admission, |token| {
+        let verdict = self.calls.admit(ClientWrite::Auth { can_grow }, bytes);
+        self.propose(Form::Auth, verdict, |token| {
             front.member.input(Input::Sender { client });
             Input::Propose { token, command: Command::Auth(write) }
         })
@@ -272,19 +272,17 @@ impl AdminCall<'_> {
 
     /// Proposes a change. Later requests of an HTTP/1 connection wait for the result, which may concern their
     /// permissions.
-    fn propose<'w>(&mut self, form: Form, admission: Admission, input: impl FnOnce(ClientToken) -> Input<'w>) -> Next {
-        match admission {
-            _ if unavailable::refuses_write(self.calls.front, admission) => self.refuse(),
-            Admission::Yes => {
+    fn propose<'w>(&mut self, form: Form, verdict: Verdict, input: impl FnOnce(ClientToken) -> Input<'w>) -> Next {
+        match verdict {
+            _ if unavailable::refuses_write(self.calls.front, verdict) => self.refuse(),
+            Ok(()) => {
                 let token = self.calls.expect_result(self.call.id, WritePurpose::Http(form, self.call.context));
                 self.calls.front.member.input(input(token));
                 Next::ServedAlone
             }
-            Admission::Later => Next::AfterRoom,
-            Admission::Refused(WriteRejection::OverQuota) => {
-                self.message(500, NO_SPACE, Some(self.responder().cluster_id()))
-            }
-            Admission::Refused(_) => self.message(500, INTERNAL, Some(self.responder().cluster_id())),
+            Err(Obstacle::Later) => Next::AfterRoom,
+            Err(Obstacle::OverQuota) => self.message(500, NO_SPACE, Some(self.responder().cluster_id())),
+            Err(_) => self.message(500, INTERNAL, Some(self.responder().cluster_id())),
         }
     }
 }

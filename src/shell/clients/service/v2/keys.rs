@@ -12,10 +12,9 @@ use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::keys::{KeysRequest, event_status, parse, render_event};
 use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, render_get};
 use crate::api::v2::params;
-use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
+use crate::core::node::admission::{ClientWrite, Obstacle};
 use crate::core::outcome::{ProposalFailure, ProposalOutcome};
-use crate::core::state::memory_quota::MemoryNeed;
-use crate::core::v2::{Event, Store, growth_max};
+use crate::core::v2::{Event, Store};
 use crate::core::v3::KeyValue;
 use crate::metrics::{self, RequestKind};
 use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionRequest};
@@ -179,17 +178,12 @@ fn propose(
     }
 
     let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
-    let admission = calls.admit(
-        bytes,
-        growth_max(&write),
-        |node| SizeChange::of(&write, node.store()),
-        |node| MemoryNeed::of_v2(&write, node.store()),
-    );
-    let is_refused = unavailable::refuses_write(front, admission);
-    let error = match admission {
+    let verdict = calls.admit(ClientWrite::V2(&write), bytes);
+    let is_refused = unavailable::refuses_write(front, verdict);
+    let error = match verdict {
         _ if is_refused && call.is_behind_writes => return Next::AfterWrites,
         _ if is_refused => unavailable::v2_error(),
-        Admission::Yes => {
+        Ok(()) => {
             front.responder.count_received(context);
             let token = calls.expect_result(call.id, WritePurpose::Http(form, context));
             let head = &call.request.head;
@@ -197,14 +191,15 @@ fn propose(
             front.member.propose(token, Command::Keys(write), client, now);
             return if old_value_bytes > OUT_HIGH_BYTES { Next::ServedAlone } else { Next::Served };
         }
-        Admission::Later => return Next::AfterRoom,
-        Admission::Refused(_) if call.is_behind_writes => return Next::AfterWrites,
-        Admission::Refused(WriteRejection::DiskFull) => {
+        Err(Obstacle::Later) => return Next::AfterRoom,
+        Err(_) if call.is_behind_writes => return Next::AfterWrites,
+        Err(Obstacle::DiskFull) => {
             let cause = "etcdserver: no space left for the write-ahead log; free some, and writes are accepted again";
             ApiError::request(ErrorCode::RaftInternal, cause)
         }
-        Admission::Refused(WriteRejection::OverQuota) => ApiError::space_exceeded(),
-        Admission::Refused(WriteRejection::Overload) => ApiError::too_many_requests(),
+        Err(Obstacle::OverQuota) => ApiError::space_exceeded(),
+        Err(Obstacle::PrefixFull(_) | Obstacle::Corrupt) => unreachable!("these obstacles concern only v3 keys"),
+        Err(Obstacle::Overload) => ApiError::too_many_requests(),
     };
 
     front.responder.count_received(context);

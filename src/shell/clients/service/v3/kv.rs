@@ -4,7 +4,6 @@
 
 use std::time::Instant;
 
-use ringd_storage::payload::AlarmKind;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
@@ -15,18 +14,16 @@ use crate::api::v3::response::Origin;
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::config::REQUEST_BYTES_MAX;
-use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
-use crate::core::node::Node;
+use crate::core::node::admission::ClientWrite;
 use crate::core::outcome::ProposalOutcome;
-use crate::core::state::memory_quota::MemoryNeed;
 use crate::core::v3::auth::AccessRequest;
-use crate::core::v3::{growth_max, is_read_only};
+use crate::core::v3::is_read_only;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
-use crate::shell::clients::call::failure::{REFUSED, failure};
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::{permissions, unavailable};
+use crate::shell::clients::service::permissions;
 use crate::shell::memory::requests::KeptMessage;
 
 /// Number of keys that are processed at once, which takes about a tenth of a millisecond.
@@ -192,40 +189,7 @@ pub fn admit(
         _ => {}
     }
 
-    let admission = if let Write::Auth(change) = write {
-        // Operators may need users and logins to resolve an overload or an alarm.
-        calls.admit_auth(bytes, change.can_grow())
-    } else {
-        let growth = growth_max(write) + front.member.node.borrow().mvcc().kept_bytes(write);
-        check_alarms(&front.member.node.borrow(), growth > 0)?;
-        let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
-        calls.admit(bytes, growth, |_| change, |node| MemoryNeed::of_v3(write, node.mvcc()))
-    };
-
-    if unavailable::refuses_write(front, admission) {
-        return Err(REFUSED);
-    }
-
-    let frees_memory = admission != Admission::Yes && front.member.node.borrow().mvcc().urge_compaction();
-    match admission {
-        Admission::Yes => Ok(true),
-        Admission::Later => Ok(false),
-        // Compacted versions take room, but other clients that still read them must not make this write fail.
-        Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota) if frees_memory => Ok(false),
-        Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota) => Err(status::NO_SPACE),
-        Admission::Refused(WriteRejection::Overload) => Err(status::TOO_MANY_REQUESTS),
-    }
-}
-
-/// Checks the alarms that were raised with the `Alarm` call. `grows` tells whether the write needs space.
-fn check_alarms(node: &Node, grows: bool) -> Result<(), Status> {
-    if node.alarms().is_on(AlarmKind::Corrupt) {
-        Err(status::CORRUPT)
-    } else if grows && node.alarms().is_on(AlarmKind::NoSpace) {
-        Err(status::NO_SPACE)
-    } else {
-        Ok(())
-    }
+    calls.admit_v3(ClientWrite::V3(write), bytes)
 }
 
 /// Answers a write.

@@ -1,0 +1,264 @@
+//! Decides whether the write of a client is proposed: [`Node::admit_write`]. All members apply each proposed write, so nothing can
+//! reject a write for its size later.
+//!
+//! Invariants:
+//! 1. The possible growth by writes in progress counts, and writes that might exceed a quota are accepted one at a time. So the
+//!    clients of each member exceed a limit by at most one write.
+//! 2. No quota rejects a write that doesn't enlarge what the quota counts.
+//! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
+
+use std::cell::Cell;
+
+use ringd_storage::io::medium::Medium;
+use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::{AlarmKind, KeyWrite};
+
+use super::Node;
+use crate::disk::log_manager::{Admission, LogManager, SizeChange, WriteRejection};
+use crate::raft::proposals::PROPOSAL_OVERHEAD_BYTES;
+use crate::state::machine::Machine;
+use crate::state::memory_quota::MemoryNeed;
+use crate::state::priority::Priority;
+use crate::state::quota::{QuotaAlarm, Quotas};
+use crate::{v2, v3};
+
+/// If users and roles take more than this, the quota limits them, too.
+const AUTH_FREE_BYTES: u64 = 16 << 20;
+
+#[derive(Clone, Copy, Debug)]
+pub enum ClientWrite<'a> {
+    V2(&'a KeyWrite<'a>),
+    V3(&'a Write<'a>),
+    /// A change of users and roles.
+    Auth {
+        can_grow: bool,
+    },
+    /// A change of members or alarms.
+    Administration,
+}
+
+/// Why a write isn't proposed. The successor of [`Admission`] and [`WriteRejection`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The write has to wait, and is checked again after a turn with [`Node::can_recheck_writes`], or when the log has room.
+    Later,
+    DiskFull,
+    /// The quota or the memory is full, or the alarm NOSPACE was raised.
+    OverQuota,
+    /// The position of the full prefix in [`Quotas::prefixes`].
+    PrefixFull(usize),
+    /// The alarm CORRUPT is active.
+    Corrupt,
+    Overload,
+}
+
+pub type Verdict = Result<(), Obstacle>;
+
+const fn verdict(admission: Admission) -> Verdict {
+    match admission {
+        Admission::Yes => Ok(()),
+        Admission::Later => Err(Obstacle::Later),
+        Admission::Refused(WriteRejection::DiskFull) => Err(Obstacle::DiskFull),
+        Admission::Refused(WriteRejection::OverQuota) => Err(Obstacle::OverQuota),
+        Admission::Refused(WriteRejection::Overload) => Err(Obstacle::Overload),
+    }
+}
+
+#[derive(Default)]
+pub(super) struct WriteLimits {
+    quotas: Quotas,
+    alarm: QuotaAlarm,
+    /// One more than the number of the last proposal that might have exceeded a quota.
+    might_not_fit: Cell<u64>,
+}
+
+impl WriteLimits {
+    /// Updates the alarm after a turn.
+    pub(super) fn update(&mut self, machine: &Machine) {
+        self.alarm.update(machine.quota_bytes(), self.quotas.state_bytes, machine.alarms.disarm_count());
+    }
+}
+
+/// Whether a write fits if all writes in progress are applied first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Certain,
+    Uncertain,
+}
+
+#[doc(hidden)]
+impl Node {
+    /// Without a call, there are no quotas.
+    pub fn set_quotas(&mut self, quotas: Quotas) {
+        self.limits.quotas = quotas;
+    }
+
+    pub const fn quotas(&self) -> &Quotas {
+        &self.limits.quotas
+    }
+
+    /// Whether the alarm NOSPACE is active, because the state has exceeded its quota.
+    pub const fn is_over_quota(&self) -> bool {
+        self.limits.alarm.is_on()
+    }
+
+    /// Whether the size of the state is known, so that another check of waiting writes can have another result.
+    pub fn can_recheck_writes(&self) -> bool {
+        !self.store().counts_removed() && (self.is_size_settled() || !self.expects_leader())
+    }
+
+    /// Checks a write of `bytes` against the alarms, the memory, the quotas and the disk, and reserves its space in the log. After `Ok`,
+    /// the write must be the next proposal.
+    pub fn admit_write<M: Medium>(&self, log: &mut LogManager<M>, write: ClientWrite<'_>, bytes: usize) -> Verdict {
+        let growth = match write {
+            ClientWrite::V2(write) => v2::growth_max(write),
+            ClientWrite::V3(Write::Auth(change)) => {
+                return self.admit_write(log, ClientWrite::Auth { can_grow: change.can_grow() }, bytes);
+            }
+            ClientWrite::V3(write) => v3::growth_max(write) + self.mvcc().kept_bytes(write),
+            ClientWrite::Auth { can_grow: true } if self.auth_bytes() > AUTH_FREE_BYTES => bytes as u64,
+            // Operators may need these small changes to resolve an overload or an alarm.
+            ClientWrite::Auth { .. } | ClientWrite::Administration => {
+                return verdict(log.admit(bytes, || SizeChange::Unchanged));
+            }
+        };
+
+        let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
+        let check = WriteCheck { node: self, write, growth, cost };
+        check.alarms()?;
+
+        match check.room().and_then(|()| verdict(log.admit(bytes, || check.change_on_disk()))) {
+            // Compacted versions take room, but other clients that still read them must not make this write fail.
+            Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota) if self.mvcc().urge_compaction() => {
+                Err(Obstacle::Later)
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Whether the last write that might have exceeded a quota was applied or dropped.
+    fn is_size_settled(&self) -> bool {
+        let (settled, next) = self.proposals_settled();
+        settled >= self.limits.might_not_fit.get() || settled == next
+    }
+}
+
+/// The steps of [`Node::admit_write`]. They only look up keys near a limit, and below a prefix with a quota.
+struct WriteCheck<'a> {
+    node: &'a Node,
+    write: ClientWrite<'a>,
+    /// What the write may add to the state.
+    growth: u64,
+    /// The size of the proposal, and its growth.
+    cost: u64,
+}
+
+impl WriteCheck<'_> {
+    /// Checks the replicated alarms, which as in etcd only concern the v3 API.
+    fn alarms(&self) -> Verdict {
+        let is_on = |kind| matches!(self.write, ClientWrite::V3(_)) && self.node.alarms().is_on(kind);
+        if is_on(AlarmKind::Corrupt) {
+            Err(Obstacle::Corrupt)
+        } else if self.growth > 0 && is_on(AlarmKind::NoSpace) {
+            Err(Obstacle::OverQuota)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn room(&self) -> Verdict {
+        let Self { node, cost, .. } = *self;
+        verdict(node.admit_to_memory(|| self.memory_need()))?;
+
+        if self.quota()?.max(self.prefixes()?) == Fit::Uncertain {
+            if !node.is_size_settled() {
+                // Without a leader, the writes in progress don't complete.
+                return Err(if node.expects_leader() { Obstacle::Later } else { Obstacle::Overload });
+            }
+            node.limits.might_not_fit.set(node.proposals_settled().1 + 1);
+        }
+
+        let pending = node.write_bytes_outstanding();
+        if pending > 0 && pending + cost > node.quotas().pending_bytes { Err(Obstacle::Overload) } else { Ok(()) }
+    }
+
+    fn quota(&self) -> Result<Fit, Obstacle> {
+        let node = self.node;
+        let (used, quota) = (node.quota_bytes(), node.quotas().state_bytes);
+        if !node.is_over_quota() && self.fit(used, quota) == Fit::Certain || self.change() != SizeChange::Grows {
+            return Ok(Fit::Certain);
+        }
+        if node.store().counts_removed() {
+            return Err(Obstacle::Later);
+        }
+        if !node.is_over_quota() {
+            return Ok(Fit::Uncertain);
+        }
+
+        let priority = if node.is_in_trial() { Priority::Ordinary } else { self.priority() };
+        let limit = priority.limit(quota);
+        if priority == Priority::Ordinary || used > limit {
+            Err(Obstacle::OverQuota)
+        } else {
+            Ok(self.fit(used, limit))
+        }
+    }
+
+    fn prefixes(&self) -> Result<Fit, Obstacle> {
+        let ClientWrite::V3(write) = self.write else { return Ok(Fit::Certain) };
+        let (mvcc, mut fit) = (self.node.mvcc(), Fit::Certain);
+
+        for (position, quota) in self.node.quotas().prefixes.iter().enumerate() {
+            let growth = mvcc.prefix_growth(quota.prefix.as_bytes(), write);
+            if growth == 0 {
+                continue;
+            }
+
+            // Most updates don't enlarge a prefix, and need no reserve. The mark for a deletion does.
+            let used = mvcc.prefix_bytes(quota.prefix.as_bytes());
+            let priority = if used + growth > quota.bytes { self.priority() } else { Priority::Ordinary };
+            let limit = if priority > Priority::Update { priority.limit(quota.bytes) } else { quota.bytes };
+            if used + growth > limit {
+                return Err(Obstacle::PrefixFull(position));
+            }
+            fit = fit.max(self.fit(used, limit));
+        }
+        Ok(fit)
+    }
+
+    /// The other members may accept writes of the same size at the same time.
+    fn fit(&self, used: u64, limit: u64) -> Fit {
+        let members = self.node.members().len().max(1) as u64;
+        let expected = members.saturating_mul(self.node.write_bytes_outstanding() + self.cost).saturating_add(used);
+        if expected <= limit { Fit::Certain } else { Fit::Uncertain }
+    }
+
+    fn change(&self) -> SizeChange {
+        match self.write {
+            ClientWrite::V2(write) => SizeChange::of(write, self.node.store()),
+            _ if self.growth == 0 => SizeChange::Shrinks,
+            _ => SizeChange::Grows,
+        }
+    }
+
+    /// The disk has no reserve for Kubernetes, but must permit its compaction.
+    fn change_on_disk(&self) -> SizeChange {
+        let is_exempt = matches!(self.write, ClientWrite::V3(_)) && self.memory_need() == MemoryNeed::Exempt;
+        if is_exempt { SizeChange::Shrinks } else { self.change() }
+    }
+
+    fn memory_need(&self) -> MemoryNeed {
+        match self.write {
+            ClientWrite::V2(write) => MemoryNeed::of_v2(write, self.node.store()),
+            ClientWrite::V3(write) => MemoryNeed::of_v3(write, self.node.mvcc()),
+            ClientWrite::Auth { .. } | ClientWrite::Administration => MemoryNeed::Adds,
+        }
+    }
+
+    fn priority(&self) -> Priority {
+        match self.write {
+            ClientWrite::V3(write) => Priority::of(write, self.node.mvcc()),
+            _ => Priority::Ordinary,
+        }
+    }
+}
