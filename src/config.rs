@@ -20,6 +20,7 @@ pub mod joining;
 pub mod log;
 pub(crate) mod name;
 mod page;
+mod prefix_quotas;
 pub(crate) mod server;
 mod settings;
 mod summary;
@@ -316,6 +317,7 @@ impl SettingValues {
                 log: self.at_least(flag!("ringd-log-bytes"), 1)?,
                 answers: self.at_least(flag!("ringd-answers-bytes"), 1)?,
             },
+            prefix_quotas: self.prefix_quotas()?,
             timeouts: Timeouts {
                 idle: self.seconds(flag!("ringd-idle-timeout"))?,
                 head: self.seconds(flag!("ringd-header-timeout"))?,

@@ -40,6 +40,7 @@ pub mod grpc {
     mod passwords;
     mod permissions;
     mod pools;
+    mod prefix_quota;
     mod proxy;
     mod proxy_limits;
     mod streams;

@@ -77,6 +77,7 @@ mod soak_parts {
         mod dead_disk;
         mod etcd_files;
         mod failover;
+        mod quota;
         mod recording;
         mod replacement;
         mod shop;

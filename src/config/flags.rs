@@ -411,6 +411,7 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-body-timeout", Uint, "300", Ringd, Effective, "Number of seconds in which the body of a request must arrive. 0 means no limit."),
     flag("ringd-write-timeout", Uint, "60", Ringd, Effective, "Number of seconds after which a client is disconnected that reads nothing of its response, or less than 8 KiB per second. 0 means no limit."),
     flag("ringd-memory", Text, "auto", Ringd, Effective, "Size of the memory that ringd may use, at least 64MiB, or 'auto' for the memory of the machine or its control group. If keys and values need too much of this memory, long values are read from disk."),
+    flag("ringd-quota-prefix", Text, "", Ringd, Effective, "Limits the current keys and values with a prefix in the v3 API, as PREFIX=SIZE. Only writes that would exceed this size are rejected. For several prefixes, repeat the flag or use commas."),
     flag("ringd-history-retention", Duration, "24h", Ringd, Effective, "Time for which the key history is kept, as far as the disk has room for it. 0 keeps only the log that --max-snapshots needs."),
     flag("ringd-history-events", Uint, "1000", Ringd, Effective, "Number of v2 events that are kept for v2 watches that start in the past."),
     flag("ringd-history-bytes", Size, "67108864", Ringd, Effective, "Maximum size of the v2 events that --ringd-history-events keeps. The newest event is always kept. The default is at most 1/8 of --ringd-memory."),

@@ -1,7 +1,8 @@
 //! Go's command-line syntax and value syntax, which etcd's users expect.
 //!
 //! `-x v`, `--x v`, `-x=v` and `--x=v` mean the same. The value of a boolean flag needs `=`. If a flag is repeated, its last
-//! value counts. A word that doesn't belong to a flag is an error. Error messages are those of Go's `flag` package.
+//! value counts, except for `--ringd-quota-prefix`. A word that doesn't belong to a flag is an error. Error messages
+//! are those of Go's `flag` package.
 
 use std::time::Duration;
 
@@ -113,6 +114,17 @@ struct Normalized {
     wants_summary: bool,
 }
 
+impl Normalized {
+    fn push(&mut self, name: &str, value: &str) {
+        let head = format!("--{name}=");
+        let is_list = name == flag!("ringd-quota-prefix").as_str();
+        match self.words.iter_mut().find(|word| is_list && word.starts_with(&head)) {
+            Some(earlier) => earlier.extend([",", value]),
+            None => self.words.push(head + value),
+        }
+    }
+}
+
 /// Converts all forms of flags to one, and leaves out the [`IGNORED`] flags.
 fn normalize(args: Vec<String>) -> Result<Normalized, ArgsError> {
     let mut line = Normalized::default();
@@ -149,7 +161,7 @@ fn normalize(args: Vec<String>) -> Result<Normalized, ArgsError> {
         if name == flag!("check-process").as_str() {
             check_one_process(trim(flag.kind, &value), args.as_slice()).map_err(ArgsError::Flag)?;
         }
-        line.words.push(format!("--{name}={}", trim(flag.kind, &value)));
+        line.push(name, trim(flag.kind, &value));
     }
     Ok(line)
 }

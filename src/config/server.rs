@@ -120,6 +120,8 @@ pub struct Config {
     /// The memory that ringd may use, in bytes. `None` means all that the machine or the control group has.
     pub memory: Option<u64>,
     pub ceilings: Ceilings,
+    /// Prefixes, and their quotas in bytes.
+    pub prefix_quotas: BTreeMap<String, u64>,
     pub timeouts: Timeouts,
     /// Number of v2 events that are kept for watches that start in the past.
     pub history_events: usize,

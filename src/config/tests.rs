@@ -369,6 +369,31 @@ fn log_output_selects_stdout() {
 }
 
 #[test]
+fn quotas_of_prefixes_are_repeated_flags_or_lists() {
+    for config in [
+        valid(&["--ringd-quota-prefix", "/a/=1KiB", "--name=x", "-ringd-quota-prefix='k=v/=5'"]),
+        parse(&[], &[("RINGD_QUOTA_PREFIX", "/a/=1 KiB, k=v/=5,\r")]).unwrap(),
+        from_file("ringd-quota-prefix:\n  - /a/=1Ki\n  - k=v/=5\n"),
+    ] {
+        assert_eq!(config.prefix_quotas, [("/a/".to_owned(), 1024), ("k=v/".to_owned(), 5)].into());
+    }
+
+    for (text, problem) in [
+        ("/a/", "the size is missing"),
+        ("=5", "the prefix is empty"),
+        ("/a/ =5", "the prefix "),
+        ("/a/=0", "the size is 0"),
+        ("/a/=-1", "isn't a number"),
+        ("/a/=5 bits", "unknown unit"),
+        ("/a/=5 /b/=6", "only commas"),
+        ("/a/=5,/a/=6", "another quota"),
+    ] {
+        let (code, error) = invalid(&["--ringd-quota-prefix", text]);
+        assert!(code == 1 && error.contains(problem), "{text}: {error}");
+    }
+}
+
+#[test]
 fn signed_numbers_are_parsed_like_in_go() {
     for (text, quota) in [("-1", u64::MAX), ("-9223372036854775808", u64::MAX), ("0", 2 << 30), ("+5", 5), ("0x10", 16)]
     {

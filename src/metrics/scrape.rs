@@ -66,6 +66,14 @@ pub struct CausedDelay {
     pub is_slow: bool,
 }
 
+/// A prefix with a quota.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitedPrefix {
+    pub prefix: String,
+    pub used_bytes: u64,
+    pub quota_bytes: u64,
+}
+
 /// Values from other modules, which are read for each request for `/metrics`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scrape {
@@ -148,6 +156,7 @@ pub struct Scrape {
     pub store_bytes: u64,
     /// `u64::MAX` means no quota.
     pub quota_bytes: u64,
+    pub prefixes: Vec<LimitedPrefix>,
     /// Whether the NOSPACE alarm is active.
     pub over_quota: bool,
     /// The memory of the state that can't move to disk.

@@ -491,6 +491,20 @@ const TABLE: &[MetricRow] = &[
         "Times that a connection has waited for the memory for requests or responses.",
         Counter(|_, s| float(s.memory_waits)),
     ),
+    (
+        "ringd_prefix_quota_bytes",
+        "The quota of each prefix in --ringd-quota-prefix.",
+        LabeledGauges(|_, s| {
+            s.prefixes.iter().map(|of| (vec![("prefix", of.prefix.clone())], float(of.quota_bytes))).collect()
+        }),
+    ),
+    (
+        "ringd_prefix_used_bytes",
+        "Size of the current keys and values of each prefix in --ringd-quota-prefix.",
+        LabeledGauges(|_, s| {
+            s.prefixes.iter().map(|of| (vec![("prefix", of.prefix.clone())], float(of.used_bytes))).collect()
+        }),
+    ),
     ("ringd_raft_term", "The raft term.", Gauge(|_, s| float(s.term))),
     (
         "ringd_ready_seconds",

@@ -67,7 +67,7 @@ use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
 use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::node::takeover::TakeoverPolicy;
-use crate::core::state::quota::Quotas;
+use crate::core::state::quota::{PrefixQuota, Quotas};
 use crate::metrics::nanos;
 
 /// Time limit for connections to end when the process stops. The remaining ones are closed.
@@ -244,7 +244,11 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     node.set_quotas(Quotas {
         state_bytes: memory.ceilings.quota,
         pending_bytes: memory.ceilings.writes_pending,
-        prefixes: Vec::new(),
+        prefixes: config
+            .prefix_quotas
+            .iter()
+            .map(|(prefix, &bytes)| PrefixQuota { prefix: prefix.clone(), bytes })
+            .collect(),
     });
     node.set_takeover_policy(TakeoverPolicy {
         is_manual: config.is_takeover_manual,

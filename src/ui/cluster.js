@@ -97,6 +97,16 @@ async function refresh() {
 
 export const last = member => member?.samples.at(-1)?.metrics ?? {};
 
+/** The prefixes that have a quota on a member, with their `used` bytes and their `quota`. */
+export function limitedPrefixes(member) {
+	const used = new Map(last(member).ringd_prefix_used_bytes);
+	return (last(member).ringd_prefix_quota_bytes ?? []).map(([labels, quota]) => ({
+		prefix: labels.slice('prefix="'.length, -1).replace(/\\(.)/g, '$1'),
+		used: used.get(labels),
+		quota
+	}));
+}
+
 /** Whether a member has no vote. New members of the v2 API are learners until they have caught up. */
 const isLearner = member => member.isLearner || last(member).etcd_server_is_learner;
 
@@ -159,6 +169,10 @@ export function summary() {
 		);
 	} else if (highest('ringd_alarm_nospace')) {
 		problems.push('The quota is used up, so writes fail: delete keys and compact, or raise --quota-backend-bytes.');
+	}
+	const crowded = connected.flatMap(limitedPrefixes).filter(({ used, quota }) => used > 0.8 * quota);
+	for (const prefix of new Set(crowded.map(({ prefix }) => prefix))) {
+		problems.push(`${prefix} uses more than 80 % of its quota: delete keys there, or raise --ringd-quota-prefix.`);
 	}
 	if (setup.locked.length === 1 && setup.served.length === 2) {
 		const remedy = setup.locked[0] === 2 ? 'v3 API is open: enable auth there, too' : 'v2 API is open: set --enable-v2=false';

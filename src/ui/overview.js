@@ -6,6 +6,7 @@ import { last, latest, members, quantile, rate, requestRate, role, state } from 
 import { disk } from './disk.js';
 import { count, duration, el, size, svg } from './dom.js';
 import { prefixes } from './prefixes.js';
+import { quotas } from './quotas.js';
 
 const SYNC = 'ringd_sync_duration_seconds';
 
@@ -26,6 +27,7 @@ export function overview(main, parameters, signal) {
 	state.listeners.add(update);
 	signal.addEventListener('abort', () => state.listeners.delete(update));
 	prefixes(main, parameters.below, signal);
+	quotas(main, signal);
 	disk(main, signal);
 }
 

@@ -115,3 +115,16 @@ fn root_sees_all_users_and_others_see_themselves() {
     log_in(&mut browser, "root");
     wait_for_texts(&mut browser, rows, &[reader, "root root", app, "root everything"]);
 }
+
+#[test]
+fn the_overview_shows_the_quotas_of_prefixes() {
+    const PREFIX: &str = "/<b>\"a\\b\"/";
+    let instance = Instance::with_flags(&["--ringd-quota-prefix", &format!("{PREFIX}=100,/empty/=100")]);
+    let _server = instance.start();
+    instance.grpc().put(PREFIX, &"x".repeat(90 - PREFIX.len()));
+
+    let mut browser = Browser::start();
+    browser.open(&format!("{}#/overview", console_url(&instance)));
+    wait_for_texts(&mut browser, ".quotas li", &[&format!("{PREFIX} 90 B of 100 B"), "/empty/ 0 B of 100 B"]);
+    browser.wait_for_text(&format!("{PREFIX} uses more than 80 % of its quota"));
+}

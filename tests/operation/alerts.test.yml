@@ -106,6 +106,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="RingdQuotaAlmostFull", instance="a"}', value: 1}
 
+  - name: a prefix that is almost full
+    interval: 1m
+    input_series:
+      - {series: 'ringd_prefix_used_bytes{job="kv", instance="a", prefix="/full/"}', values: '90x60'}
+      - {series: 'ringd_prefix_quota_bytes{job="kv", instance="a", prefix="/full/"}', values: '100x60'}
+      - {series: 'ringd_prefix_used_bytes{job="kv", instance="b", prefix="/large/"}', values: '90x60'}
+      - {series: 'ringd_prefix_quota_bytes{job="kv", instance="b", prefix="/large/"}', values: '200x60'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RingdPrefixQuotaAlmostFull", instance="a"}', value: 1}
+
   - name: a full quota and a full disk
     interval: 1m
     input_series:

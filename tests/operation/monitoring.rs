@@ -18,6 +18,7 @@ pub fn read(file: &str) -> String {
 pub fn used_member(files: &CertificateFiles) -> (Instance, Server) {
     let instance = Instance::with_flags(&[
         "--metrics=extensive",
+        "--ringd-quota-prefix=/limited/=1MiB",
         &format!("--listen-metrics-urls=https://127.0.0.1:{}", free_port()),
         &format!("--cert-file={}", files.text("good.crt")),
         &format!("--key-file={}", files.text("good.key")),

@@ -69,7 +69,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Compact, delete keys, or raise the quota. See compaction.md in the manual.
+          description: Compact, delete keys, or raise the quota. The member's log names the largest prefix, which --ringd-quota-prefix can limit. See compaction.md in the manual.
+
+      - alert: RingdPrefixQuotaAlmostFull
+        expr: ringd_prefix_used_bytes / ringd_prefix_quota_bytes > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its quota on {{ $labels.instance }}."
+          description: Delete keys with this prefix, or raise --ringd-quota-prefix. See compaction.md in the manual.
 
       - alert: RingdQuotaExceeded
         expr: ringd_alarm_nospace == 1

@@ -50,7 +50,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 25] = [
+const FILES: [(&str, &str, &[u8]); 26] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/access.js", JAVASCRIPT, include_bytes!("../../../../ui/access.js")),
@@ -72,6 +72,7 @@ const FILES: [(&str, &str, &[u8]); 25] = [
     ("/ui/plan.js", JAVASCRIPT, include_bytes!("../../../../ui/plan.js")),
     ("/ui/prefixes.js", JAVASCRIPT, include_bytes!("../../../../ui/prefixes.js")),
     ("/ui/preview.js", JAVASCRIPT, include_bytes!("../../../../ui/preview.js")),
+    ("/ui/quotas.js", JAVASCRIPT, include_bytes!("../../../../ui/quotas.js")),
     ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
     ("/ui/timeline.js", JAVASCRIPT, include_bytes!("../../../../ui/timeline.js")),
     ("/ui/users.js", JAVASCRIPT, include_bytes!("../../../../ui/users.js")),

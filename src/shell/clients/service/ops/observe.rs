@@ -7,7 +7,7 @@ use crate::core::node::Node;
 use crate::core::raft::delays::{Cause, MemberDelay};
 use crate::core::v2::{Counter, Stats};
 use crate::core::v3::{Mvcc, OperationCounts};
-use crate::metrics::scrape::{CausedDelay, MvccCounts, Replacement, Scrape, StoreCounts};
+use crate::metrics::scrape::{CausedDelay, LimitedPrefix, MvccCounts, Replacement, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::process;
 use crate::shell::net::tls;
@@ -75,6 +75,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         last_rejoin_seconds: generation.at.get() / 1_000_000_000,
         store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
+        prefixes: limited_prefixes(&node),
         over_quota: node.is_over_quota() || node.memory_quota().is_full(),
         fixed_memory_bytes: node.fixed_memory().total(),
         memory_capacity_bytes: node.memory_quota().capacity().fixed,
@@ -97,6 +98,15 @@ pub fn scrape(front: &Frontend) -> Scrape {
 pub fn failed_checks(node: &Node) -> impl Iterator<Item = Check> {
     let failed: Checks = node.findings().iter().map(|finding| finding.check).collect();
     failed.iter().filter(|check| check.prevents(Checks::default()))
+}
+
+fn limited_prefixes(node: &Node) -> Vec<LimitedPrefix> {
+    let measured = node.quotas().prefixes.iter().map(|quota| LimitedPrefix {
+        prefix: quota.prefix.clone(),
+        used_bytes: node.mvcc().prefix_bytes(quota.prefix.as_bytes()),
+        quota_bytes: quota.bytes,
+    });
+    measured.collect()
 }
 
 fn delays(node: &Node) -> Vec<CausedDelay> {
