@@ -5,6 +5,8 @@
 //! It may use `raft`, `v2`, `v3`, `history::replay`, and `node`, to which it passes the places of values.
 
 pub mod disk_budget;
+#[doc(hidden)]
+pub mod extents;
 mod history_retention;
 #[doc(hidden)]
 pub mod ledger;

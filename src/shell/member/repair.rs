@@ -79,8 +79,30 @@ async fn read(member: &LocalMember, kv: &KeyValue) -> Result<KeyValue, DamagedVa
     Err(damaged)
 }
 
-/// Reads the values that a client's call needs concurrently. Returns pairs of a version without its value and the same
-/// version with its value.
+/// Reads values concurrently, and returns the result for each version.
+pub async fn read_each(member: &Rc<LocalMember>, kvs: &[KeyValue]) -> Vec<Result<KeyValue, DamagedValue>> {
+    let neighbours = member.values.read_neighbours(kvs).await;
+
+    let start = |(kv, whole): (&KeyValue, Option<KeyValue>)| {
+        // The node must learn that a damaged value can be read again.
+        whole.filter(|_| !member.node.borrow().is_damaged(kv)).ok_or_else(|| {
+            let (member, kv) = (Rc::clone(member), kv.clone());
+            glommio::spawn_local(async move { read(&member, &kv).await })
+        })
+    };
+    let started: Vec<_> = kvs.iter().zip(neighbours).map(start).collect();
+
+    let mut results = Vec::with_capacity(kvs.len());
+    for one in started {
+        results.push(match one {
+            Ok(whole) => Ok(whole),
+            Err(reading) => reading.await,
+        });
+    }
+    results
+}
+
+/// Reads the values that a client's call needs. Returns pairs of a version without its value and the same version with its value.
 ///
 /// # Errors
 /// A value is damaged and was not restored in time.
@@ -88,16 +110,8 @@ pub async fn read_for_client(
     member: Rc<LocalMember>,
     kvs: Vec<KeyValue>,
 ) -> Result<Vec<(KeyValue, KeyValue)>, DamagedValue> {
-    let read = |kv: KeyValue| {
-        let member = Rc::clone(&member);
-        glommio::spawn_local(async move { read(&member, &kv).await.map(|whole| (kv, whole)) })
-    };
-    let reading: Vec<_> = kvs.into_iter().map(read).collect();
-    let mut found = Vec::with_capacity(reading.len());
-    for one in reading {
-        found.push(one.await?);
-    }
-    Ok(found)
+    let results = read_each(&member, &kvs).await;
+    kvs.into_iter().zip(results).map(|(kv, whole)| Ok((kv, whole?))).collect()
 }
 
 /// Reads the values of an event of the v2 API.
@@ -173,9 +187,11 @@ pub async fn check_values(member: Rc<LocalMember>) {
         }
         Timer::new(if is_urgent { URGENT_CHECK_PAUSE } else { CHECK_PAUSE }).await;
         let (kvs, after) = member.node.borrow().versions_on_disk(next, CHECK_BYTES);
-        for kv in kvs {
-            // The error is logged when the damage is found.
-            drop(read(&member, &kv).await);
+        for (kv, whole) in kvs.iter().zip(member.values.read_neighbours(&kvs).await) {
+            if whole.is_none() || member.node.borrow().is_damaged(kv) {
+                // The error is logged when the damage is found.
+                drop(read(&member, kv).await);
+            }
         }
         is_urgent &= after.is_some();
         next = after.unwrap_or_default();

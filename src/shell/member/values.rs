@@ -18,6 +18,7 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::snapshot::is_bad_sector;
 
+use crate::core::disk::extents::Extent;
 use crate::core::disk::snapshot_files::SnapshotFiles;
 use crate::core::effects::Effects;
 use crate::core::v2::Event;
@@ -123,12 +124,31 @@ impl ValueFiles {
     pub fn read_cached(&self, kv: &KeyValue, buffer: &mut Vec<u8>) -> Option<KeyValue> {
         let location = kv.location()?;
         buffer.resize(location.length as usize, 0);
-        let is_read = self.files.borrow().get(location.file)?.file.read_cached_at(buffer, location.offset);
+        if self.read_cached_at(location.file, location.offset, buffer) { kv.with_value(buffer) } else { None }
+    }
+
+    /// Completes those versions whose values are in the page cache and intact.
+    pub fn complete_from_cache(&self, versions: &mut [&mut KeyValue]) {
+        let mut buffer = Vec::new();
+        for extent in Extent::cover(versions.iter().map(|kv| &**kv)) {
+            buffer.resize(extent.length, 0);
+            if !self.read_cached_at(extent.file, extent.offset, &mut buffer) {
+                continue;
+            }
+            for &at in &extent.positions {
+                if let Some(whole) = extent.complete(versions[at], &buffer) {
+                    *versions[at] = whole;
+                }
+            }
+        }
+    }
+
+    fn read_cached_at(&self, file: u32, offset: u64, buffer: &mut [u8]) -> bool {
+        let is_read = self.files.borrow().get(file).is_some_and(|open| open.file.read_cached_at(buffer, offset));
         if !is_read {
             self.skips.set(SKIPS_AFTER_MISS);
-            return None;
         }
-        kv.with_value(buffer)
+        is_read
     }
 
     /// The version with its value, if the value is in the page cache or in `found`. `found` contains pairs of a version without
@@ -142,6 +162,25 @@ impl ValueFiles {
     pub fn complete_cached(&self, event: &Rc<Event>) -> Option<Rc<Event>> {
         let mut buffer = Vec::new();
         event.complete(|version| self.read_cached(version, &mut buffer).ok_or(())).ok()
+    }
+
+    /// Reads the values that have neighbours among `versions` from the disk. The result has no value for the other versions and
+    /// after any failure, because only a read of a single value shows which one is damaged.
+    pub(super) async fn read_neighbours(&self, versions: &[KeyValue]) -> Vec<Option<KeyValue>> {
+        let start = |extent: Extent| {
+            let ring = self.ring(extent.file).ok()?;
+            Some(glommio::spawn_local(async move { (ring.read_at(extent.offset, extent.length).await, extent) }))
+        };
+        let extents = Extent::cover(versions).into_iter().filter(|extent| extent.positions.len() > 1);
+        let reading: Vec<_> = extents.filter_map(start).collect();
+
+        let mut found = vec![None; versions.len()];
+        for one in reading {
+            if let (Ok(content), extent) = one.await {
+                extent.positions.iter().for_each(|&at| found[at] = extent.complete(&versions[at], &content));
+            }
+        }
+        found
     }
 
     /// Reads a value from the disk.

@@ -19,7 +19,7 @@ use crate::core::step::Step;
 use crate::core::v3::{Body, KeyValue, NeededValues};
 use crate::shell::clients::CallId;
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::repair::read_for_client;
+use crate::shell::member::repair::{read_each, read_for_client};
 use crate::shell::member::values::DamagedValue;
 
 impl From<DamagedValue> for Status {
@@ -38,12 +38,11 @@ async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDam
         return WorkResult::Values(read.map_err(|damaged| status_of(&member, damaged)));
     };
 
-    let start = |kv| glommio::spawn_local(read_for_client(Rc::clone(&member), vec![kv]));
-    let reading: Vec<_> = versions.iter().cloned().map(start).collect();
+    let results = read_each(&member, &versions).await;
     let mut found = FoundValues::with_capacity(versions.len());
-    for (kv, one) in versions.into_iter().zip(reading) {
-        match one.await {
-            Ok(pair) => found.extend(pair),
+    for (kv, result) in versions.into_iter().zip(results) {
+        match result {
+            Ok(whole) => found.push((kv, whole)),
             Err(damaged) if damaged.is_lasting => {
                 tracing::error!("{}; {consequence}", damaged.fault());
                 found.push((kv.clone(), kv));
@@ -97,16 +96,21 @@ impl Calls {
         // Later reads try the page cache, because a request that is served again may need its earlier values there.
         let is_first = self.get(id).is_some_and(|call| !std::mem::replace(&mut call.has_read, true));
         let skips_cache = is_first && member.values.skips_cache();
-        let (mut missing, mut buffer) = (Vec::new(), Vec::new());
+
+        // The values were read in this order, so each search ends at once.
+        found.reverse();
+        let mut unread = Vec::new();
         for kv in versions {
-            if let Some(at) = found.iter().position(|(without, _)| without.is_same(kv)) {
-                *kv = found.swap_remove(at).1;
-            } else if !skips_cache && let Some(whole) = member.values.read_cached(kv, &mut buffer) {
-                *kv = whole;
-            } else {
-                missing.push(kv.clone());
+            match found.iter().rposition(|(without, _)| without.is_same(kv)) {
+                Some(at) => *kv = found.swap_remove(at).1,
+                None => unread.push(kv),
             }
         }
+        if !skips_cache {
+            member.values.complete_from_cache(&mut unread);
+        }
+
+        let missing: Vec<_> = unread.into_iter().filter(|kv| !kv.is_in_memory()).map(|kv| kv.clone()).collect();
         if missing.is_empty() {
             return Step::Done;
         }

@@ -222,7 +222,9 @@ impl Sending {
         if refilled.is_more() {
             return Flow::Yield(self);
         }
-        if calls.read_values(id, self.response.pieces.versions_on_disk(READ_AHEAD_BYTES)).is_more() {
+        // Waiting until the values are used up keeps the reads large.
+        let lacks_values = !self.response.pieces.versions_on_disk(PART_BYTES).is_empty();
+        if lacks_values && calls.read_values(id, self.response.pieces.versions_on_disk(READ_AHEAD_BYTES)).is_more() {
             return Flow::Wait(self);
         }
         if !self.response.memory.admits(largest) {
