@@ -70,6 +70,7 @@ pub mod grpc {
     mod curl;
     mod failover;
     mod memory;
+    mod placement;
     mod proxy_pool;
 }
 

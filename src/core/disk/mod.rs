@@ -10,6 +10,7 @@ pub mod extents;
 mod history_retention;
 #[doc(hidden)]
 pub mod ledger;
+mod loading;
 pub mod log_manager;
 #[cfg(test)]
 mod log_manager_tests;

@@ -1,7 +1,8 @@
 //! The snapshot files from which a member reads values: their names, references and descriptors.
 //!
-//! Long values stay in the files from which they were loaded. Replaced values move to the next snapshot, and the others
-//! when memory is short. Keys refer to a file by a number.
+//! Current values are in memory while they fit. A start and a snapshot from the leader leave long values in their files, from which
+//! `loading.rs` reads them afterwards. Replaced values move to the next snapshot, and current ones when memory is short. Keys refer
+//! to a file by a number.
 //!
 //! [`crate::disk::retention`] removes the names of old files, but a file keeps its disk space until it is closed.
 //!
@@ -25,6 +26,7 @@ use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::split_version_key;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 
+use super::loading::{Batch, Loader};
 use super::retention::LAYERS_MAX;
 use super::snapshot_check::{BlockCheck, BlockCheckResult, SnapshotCheck};
 use crate::node::{DiskPosition, Node};
@@ -85,7 +87,7 @@ pub struct OpenFile<F> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LayerState {
     Unplaced,
-    /// Memory wasn't short, so the current values are still there.
+    /// The memory has some of the current values in this file.
     Cached,
     Placed,
     /// The file couldn't be read. It is tried again after the next snapshot.
@@ -146,6 +148,7 @@ enum Task<M: Medium> {
     Open { medium: M, marker: SnapshotMarker, number: u32, value_bytes_min: usize },
     Items(Box<Rest<M::File>>),
     Values(Vec<(M::File, ValueLocation)>),
+    Batch(Vec<KeyValue>, BTreeMap<u32, M::File>),
 }
 
 /// The result of a [`ReadJob`].
@@ -156,6 +159,7 @@ enum Found<F: StoredFile> {
     /// The next items, and the rest of the file if there is one.
     Items(Vec<LongItem>, Option<Box<Rest<F>>>),
     Values(Vec<Option<Vec<u8>>>),
+    Batch(Batch),
 }
 
 impl<F: StoredFile> OpenFile<F> {
@@ -178,6 +182,7 @@ impl<M: Medium> ReadJob<M> {
                 })
             }
             Task::Items(items) => read_items(items),
+            Task::Batch(versions, files) => Ok(Found::Batch(Batch::read(versions, |number| &files[&number]))),
             Task::Values(values) => {
                 Ok(Found::Values(values.iter().map(|(file, location)| location.read(file).ok()).collect()))
             }
@@ -224,6 +229,9 @@ pub struct SnapshotFiles<M: Medium> {
     stage: Stage<M::File>,
     /// Whether [`Stage::Keeping`] has yet to run for the replaced files.
     must_keep_values: bool,
+    loader: Loader,
+    /// The values that `loader` has chosen, once they are read.
+    loaded: Batch,
     has_work: bool,
     check: SnapshotCheck,
 }
@@ -246,6 +254,8 @@ impl<M: Medium> SnapshotFiles<M> {
             installing: None,
             stage: Stage::Idle,
             must_keep_values: false,
+            loader: Loader::new(),
+            loaded: Batch::default(),
             has_work: true,
             check: SnapshotCheck::default(),
         }
@@ -258,6 +268,16 @@ impl<M: Medium> SnapshotFiles<M> {
     /// Changes [`PlacementPolicy::memory_max`].
     pub const fn set_memory_max(&mut self, bytes: u64) {
         (self.policy.memory_max, self.has_work) = (bytes, true);
+        self.loader.limit_changed();
+    }
+
+    /// Checks after a turn whether the memory has got room for values.
+    pub(crate) fn note_memory(&mut self, node: &Node) {
+        self.has_work |= self.is_load_due(node);
+    }
+
+    fn is_load_due(&self, node: &Node) -> bool {
+        !self.open.is_empty() && self.loader.is_due(node, self.policy.memory_max)
     }
 
     /// The file that a [`ValueLocation`] names.
@@ -283,7 +303,7 @@ impl<M: Medium> SnapshotFiles<M> {
         self.open.values().any(|open| open.is_replaced)
     }
 
-    /// Whether the next step may differ from [`Step::Idle`] because of a new file.
+    /// Whether the next step may differ from [`Step::Idle`] because of a new file or free memory.
     pub const fn has_work(&self) -> bool {
         self.has_work
     }
@@ -369,7 +389,7 @@ impl<M: Medium> SnapshotFiles<M> {
         open.is_replaced = false;
         open.file.expect_random_reads();
         self.layers.insert(marker, LayerState::Placed);
-        self.has_work = true;
+        (self.loader, self.has_work) = (Loader::new(), true);
 
         // A second copy may have taken the name of the file that was loaded.
         if arrivals > 1 {
@@ -385,6 +405,7 @@ impl<M: Medium> SnapshotFiles<M> {
     /// Does a short piece of work, or returns one that blocks.
     pub fn step(&mut self, node: &mut Node) -> Step<M> {
         match self.stage {
+            Stage::Idle if !self.loaded.is_empty() => self.load_some(node),
             Stage::Idle => self.begin_stage(node),
             Stage::Placing { .. } => self.place_some(node),
             Stage::Keeping { .. } => self.keep_some(node),
@@ -421,8 +442,25 @@ impl<M: Medium> SnapshotFiles<M> {
             self.stage = Stage::Keeping { position: Some(DiskPosition::default()), reading: Vec::new() };
             return Step::Again;
         }
+
+        if self.is_load_due(node) {
+            let versions = self.loader.next_versions(node, self.policy.memory_max);
+            return if versions.is_empty() {
+                Step::Again
+            } else {
+                Step::Read(ReadJob(Task::Batch(versions, self.all())))
+            };
+        }
         self.has_work = false;
         Step::Idle
+    }
+
+    fn load_some(&mut self, node: &mut Node) -> Step<M> {
+        self.loaded.load_some(node);
+        for state in self.layers.values_mut().filter(|state| **state == LayerState::Placed) {
+            *state = LayerState::Cached;
+        }
+        Step::Again
     }
 
     fn place_some(&mut self, node: &mut Node) -> Step<M> {
@@ -433,6 +471,12 @@ impl<M: Medium> SnapshotFiles<M> {
             let older = self.open.iter().filter(|(other, open)| *other != number && open.marker <= *marker);
             let older: Vec<u32> = older.map(|(number, _)| *number).collect();
             let frees_memory = node.memory() > self.policy.memory_max / 4 * 3;
+            if frees_memory {
+                self.loader = Loader::after_eviction();
+            } else {
+                *result = LayerState::Cached;
+            }
+
             for LongItem { key, item, next } in batch.take(SLICE_ITEMS) {
                 match next {
                     Some(_) => node.mvcc_mut().place_before(&item, next, &older, frees_memory),
@@ -493,6 +537,7 @@ impl<M: Medium> SnapshotFiles<M> {
                     if whole.is_node() { node.store_mut().keep_value(&whole) } else { node.mvcc_mut().repair(whole) }
                 }
             }
+            (Ok(Found::Batch(batch)), _) => self.loaded = batch,
             (Err(error), &mut Stage::Placing { marker, .. }) => {
                 self.layers.insert(marker, LayerState::Failed);
                 self.stage = Stage::Idle;

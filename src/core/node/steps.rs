@@ -109,6 +109,11 @@ impl Node {
             || self.installer.retired().is_some_and(|(store, mvcc)| store.uses_file(file) || mvcc.uses_file(file))
     }
 
+    /// Whether the memory has no second state, which [`Node::memory`] would omit.
+    pub(crate) fn can_load_values(&self) -> bool {
+        !self.is_installing() && !self.installer.has_retired()
+    }
+
     /// Processes an item of a snapshot file whose value may leave the memory.
     pub fn place_value(&mut self, key: &[u8], item: &[u8], older: &[u32], frees_memory: bool) {
         match key.split_first() {

@@ -107,6 +107,8 @@ impl<M: Medium> MemberCore<'_, M> {
             log.mark_snapshot(marker, SnapshotOrigin::Adopted);
         }
 
+        files.note_memory(node);
+
         let tail_bytes = node.config().snapshots.log_bytes;
         node.shared.replica.trim_log(tail_bytes);
         node.shared.replica.set_first_in_wal(log.wal().first_entry());

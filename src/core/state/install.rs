@@ -204,6 +204,10 @@ impl Installer {
         self.retired.as_mut()
     }
 
+    pub(crate) const fn has_retired(&self) -> bool {
+        self.retired.is_some()
+    }
+
     /// Frees a part of the replaced key spaces in about 100 µs.
     pub(crate) fn discard_step(&mut self) -> Step {
         let Some((store, mvcc)) = &mut self.retired else { return Step::Done };

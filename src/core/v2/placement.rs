@@ -92,6 +92,16 @@ impl Store {
         self.keep(whole);
     }
 
+    /// Puts the value of `in_file` into the tree, unless the node has another value by now, or that value has moved.
+    pub(crate) fn load_value(&mut self, in_file: &KeyValue, whole: &KeyValue) {
+        let (path, _, value) = whole.node_parts();
+        let Some(id) = self.tree.find(path) else { return };
+        let image = self.tree.image(id);
+        if image.in_file().map(|value| value.location) == in_file.location() {
+            self.tree.place(id, image.with_value(value));
+        }
+    }
+
     /// Puts a value into memory in the history and the tree. Returns the node of the tree, if its value was in a file.
     fn keep(&mut self, whole: &KeyValue) -> Option<u32> {
         self.history.keep_value(whole);

@@ -10,6 +10,7 @@
 //! 2. A file is in use while a version, or a response that is being created, refers to a value in the file.
 
 use ringd_storage::ids::Revision;
+use ringd_storage::payload::v3::KeyRange;
 
 use super::Mvcc;
 use super::key_value::KeyValue;
@@ -108,6 +109,33 @@ impl Mvcc {
             self.versions.replace(id, kv);
             self.unsaved.changed(id);
         }
+    }
+
+    /// Replaces `in_file` by the same version with its value, unless the version was removed or has moved in the meantime.
+    pub(crate) fn load_value(&mut self, in_file: &KeyValue, whole: KeyValue) {
+        let found = self.version_at(in_file.key(), in_file.parts().mod_revision);
+        if let Some(id) = found.filter(|id| self.versions[*id].kv.is_same(in_file)) {
+            self.versions.replace(id, whole);
+        }
+    }
+
+    /// Like [`Self::versions_on_disk`], for the newest versions of the keys from `from` on.
+    pub(crate) fn current_on_disk(&self, from: &[u8], bytes_max: usize) -> (Vec<KeyValue>, Option<&[u8]>) {
+        let (mut found, mut bytes, mut visited) = (Vec::new(), 0, 0);
+        let next = self.walk(&KeyRange { key: from, end: b"\0" }, |head| {
+            if bytes >= bytes_max || visited == SLOTS_MAX {
+                return false;
+            }
+
+            visited += 1;
+            let version = &self.versions[head];
+            if !version.is_deleted() && !version.kv.is_in_memory() {
+                bytes += version.kv.value_len();
+                found.push(version.kv.clone());
+            }
+            true
+        });
+        (found, next)
     }
 
     /// Versions whose values are in files, beginning with slot `from`, until their values have about `bytes_max` bytes.

@@ -33,7 +33,7 @@ pub struct LoadProgress {
     pub total: u64,
 }
 
-/// The snapshot of a recovered state. Long values aren't loaded into memory, but read from its files when needed.
+/// The snapshot of a recovered state. Long values stay in its files until the member runs.
 pub type LoadedSnapshot = Option<SnapshotReader<FsFile>>;
 
 /// A message from the reading thread.

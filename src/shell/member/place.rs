@@ -13,7 +13,7 @@ use crate::core::disk::snapshot_files::{OpenFile, Step};
 use crate::metrics::LoopStep;
 use crate::shell::host::clock;
 
-/// Moves values to snapshot files, and closes unused files.
+/// Moves values between memory and snapshot files, and closes unused files.
 pub async fn place(member: Rc<LocalMember>) {
     let values = &member.values;
     loop {
