@@ -33,6 +33,7 @@ use crate::history::past_keys::{locate, read_past_keys_after};
 use crate::history::progress::LogProgress;
 use crate::history::search::ChangeSearch;
 use crate::history::view::HistoryView;
+use crate::shell::host::interval;
 use crate::shell::host::pace::pause_for_others;
 use crate::shell::host::raw;
 use index_thread::IndexThread;
@@ -246,7 +247,7 @@ impl Searches {
     pub async fn fill_gaps(&self, state_bytes: impl Fn() -> u64) {
         loop {
             if !self.sources.index.has_gap() {
-                Timer::new(GAP_CHECK).await;
+                interval::next(GAP_CHECK).await;
                 continue;
             }
 

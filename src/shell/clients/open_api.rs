@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use glommio::timer::Timer;
-
 use super::frontend::Frontend;
 use crate::shell::auth::credentials::Api;
+use crate::shell::host::interval;
 
 /// Interval between two checks of the applied state, which entries and snapshots can change.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs a warning whenever one API is left open.
 pub async fn warn(front: &'static Frontend) {
@@ -31,6 +30,6 @@ pub async fn warn(front: &'static Frontend) {
         }
 
         logged = warning;
-        Timer::new(CHECK_INTERVAL).await;
+        interval::next(CHECK_INTERVAL).await;
     }
 }

@@ -4,6 +4,7 @@
 pub mod clock;
 pub mod ending;
 pub mod executor;
+pub mod interval;
 pub mod memory;
 pub mod messages;
 pub mod notify;

@@ -4,14 +4,13 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use glommio::timer::Timer;
 use ringd_storage::log::remedy::quoted;
 
 use super::driver::LocalMember;
 use crate::config::url::{self, Url};
 use crate::core::cluster::membership::Member;
 use crate::core::node::Node;
-use crate::shell::host::clock;
+use crate::shell::host::{clock, interval};
 
 /// How often the member checks whether there is a leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,7 +103,7 @@ pub fn warn_if_moved_alone(member: &LocalMember, advertised: &[Url]) {
 pub async fn watch(member: &LocalMember, advertised: &[Url], serves: impl Fn() -> bool) {
     let (mut since, mut logged) = (None, String::new());
     while serves() {
-        Timer::new(CHECK_INTERVAL).await;
+        interval::next(CHECK_INTERVAL).await;
         let leader = member.node.borrow().leader();
         if member.node.borrow().has_leader() {
             if !std::mem::take(&mut logged).is_empty() {

@@ -13,7 +13,7 @@ use crate::core::input::Input;
 use crate::core::node::DiskPosition;
 use crate::core::v2::Event;
 use crate::core::v3::KeyValue;
-use crate::shell::host::clock;
+use crate::shell::host::{clock, interval};
 
 /// Maximum time for which a client waits until a damaged value is restored.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
@@ -185,7 +185,7 @@ pub async fn check_values(member: Rc<LocalMember>) {
         if !is_urgent && member.values.is_suspicious.take() {
             (next, is_urgent) = (DiskPosition::default(), true);
         }
-        Timer::new(if is_urgent { URGENT_CHECK_PAUSE } else { CHECK_PAUSE }).await;
+        interval::next(if is_urgent { URGENT_CHECK_PAUSE } else { CHECK_PAUSE }).await;
         let (kvs, after) = member.node.borrow().versions_on_disk(next, CHECK_BYTES);
         for (kv, whole) in kvs.iter().zip(member.values.read_neighbours(&kvs).await) {
             if whole.is_none() || member.node.borrow().is_damaged(kv) {
@@ -202,7 +202,7 @@ pub async fn check_values(member: Rc<LocalMember>) {
 pub async fn check_blocks(member: Rc<LocalMember>) {
     loop {
         let is_in_pass = member.values.files.borrow().is_checking();
-        Timer::new(if is_in_pass { CHECK_PAUSE } else { PASS_PAUSE }).await;
+        interval::next(if is_in_pass { CHECK_PAUSE } else { PASS_PAUSE }).await;
 
         let check = member.values.files.borrow().next_check(CHECK_BYTES as u64);
         let result = glommio::executor().spawn_blocking(move || check.run()).await;

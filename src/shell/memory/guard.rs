@@ -10,11 +10,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
-use glommio::timer::Timer;
 
 use crate::shell::host::memory::SocketBuffers;
 use crate::shell::host::readiness::Poller;
-use crate::shell::host::{clock, memory, raw};
+use crate::shell::host::{clock, interval, memory, raw};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::memory::size::MemorySize;
 use crate::shell::net::socket::SOCKET_BYTES;
@@ -50,7 +49,7 @@ pub async fn run(member: Rc<LocalMember>) {
         let pause = guard.check();
         guard.member.memory.process.next_check.set(Some(clock::monotonic() + pause));
         let timeout = async {
-            Timer::new(pause).await;
+            interval::next(pause).await;
         };
         or(timeout, guard.member.memory.process.check_wanted.wait()).await;
     }
@@ -59,7 +58,7 @@ pub async fn run(member: Rc<LocalMember>) {
 /// Passes a changed limit of the control group to the node and to the other members.
 async fn follow_limit(member: Rc<LocalMember>) {
     loop {
-        Timer::new(RESIZE_EVERY).await;
+        interval::next(RESIZE_EVERY).await;
         // This asks the file system of the data directory, which may hang.
         let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
         let available = glommio::executor().spawn_blocking(move || memory::available_beside([&wal, &snap])).await;

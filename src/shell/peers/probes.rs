@@ -1,6 +1,7 @@
 //! Sends the probes by which the core finds dead streams (`cluster/silence.rs`) and slow members (`raft/delays.rs`).
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use glommio::timer::Timer;
 use ringd_storage::mix::splitmix;
@@ -11,14 +12,21 @@ use crate::core::cluster::silence::{SILENCE_LIMIT, Silence, probe_pause, probe_p
 use crate::core::input::Input;
 use crate::metrics::nanos;
 use crate::shell::boot::identity;
-use crate::shell::host::clock;
+use crate::shell::host::{clock, interval};
 use crate::shell::member::outboxes::Peer;
+
+/// Interval at which a single member checks whether it has got peers.
+const ALONE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends probes on the streams that this member has opened, measures the silence of all streams, and closes silent incoming ones.
 pub async fn run(streams: Rc<PeerStreams>) {
     let period = probe_period(streams.member.leadership.election_timeout);
     let seed = streams.member.node.borrow().config().seed;
     for number in 0.. {
+        while streams.member.peers.all().is_empty() && streams.incoming.borrow().is_empty() {
+            interval::next(ALONE_INTERVAL).await;
+        }
+
         let (pause, begun) = (probe_pause(period, splitmix(seed, number)), clock::monotonic());
         Timer::new(pause).await;
         let late = begun.elapsed().saturating_sub(pause);

@@ -27,9 +27,6 @@ const AHEAD_MAX: Duration = Duration::from_secs(600);
 /// Interval at which the alarm thread checks [`AlarmState::set`], and thus the longest delay of an alarm. The executor's
 /// preemption timers have the same length (`shell/host/executor.rs`).
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// Number of checks without a new alarm after which the alarm thread sleeps until it is woken. Waking costs the
-/// executor thread a system call.
-const IDLE_CHECKS: u32 = 2;
 
 #[derive(Debug)]
 struct AlarmState {
@@ -106,12 +103,12 @@ impl AlarmState {
 
     /// The main loop of the alarm thread.
     fn watch(&self) {
-        let mut idle = 0;
         while !self.ended.load(Ordering::SeqCst) {
+            let was_set = self.was_set.swap(false, Ordering::Relaxed);
             let set = self.set.load(Ordering::SeqCst);
             if set == UNSET || set == RUNG {
-                idle = if self.was_set.swap(false, Ordering::Relaxed) { 0 } else { idle + 1 };
-                if idle <= IDLE_CHECKS {
+                // Waking this thread would cost a busy executor a system call in each round.
+                if was_set {
                     thread::park_timeout(CHECK_INTERVAL);
                     continue;
                 }
@@ -120,11 +117,10 @@ impl AlarmState {
                     thread::park();
                 }
                 self.sleeps.store(false, Ordering::SeqCst);
-                idle = 0;
+                self.was_set.store(false, Ordering::Relaxed);
                 continue;
             }
 
-            idle = 0;
             let left = left(set, self.begun.elapsed());
             if left.is_zero() {
                 // The exchange fails if the executor thread has disarmed or rearmed the alarm in the meantime.

@@ -52,14 +52,12 @@ const ALWAYS: EventFlags = EventFlags::ERR.union(EventFlags::HUP).union(EventFla
 /// An `io_uring_enter` that neither waits nor submits a timeout with a deadline still calls `epoll_wait` if the last
 /// call is older than this, so that events are noticed while tasks are running.
 const POLL_EVERY: Duration = Duration::from_micros(500);
-/// Limit for the first sleep after an event. Works around a bug in glommio 0.9.0 (`LocalExecutor::run`): if the preemption
-/// timer fires before a scheduling round has run its first task, glommio goes to sleep although tasks are ready.
-const NAP_FIRST: Duration = Duration::from_millis(2);
-/// Factor by which the limit grows with each consecutive sleep without an event. With this value an idle node, which has a
-/// timer every 100 ms, wakes three times as often as without the limit.
-const NAP_GROWTH: u32 = 8;
-/// The limit grows this many times, up to about one second.
-const NAP_GROWTHS_MAX: u32 = 3;
+/// Limit for a sleep after the thread was awake for [`POLL_EVERY`]. Works around a bug in glommio 0.9.0 (`LocalExecutor::run`): if the
+/// preemption timer or another event fires before a scheduling round has run its first task, glommio goes to sleep although tasks
+/// are ready. Neither can happen sooner after a sleep.
+const NAP: Duration = Duration::from_millis(2);
+/// Limit for all other sleeps.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Events for which regular files are always ready.
 const FILE_IS_READY: EventFlags = EventFlags::IN.union(EventFlags::OUT);
 
@@ -136,8 +134,8 @@ pub struct Rings {
     begun: Instant,
     /// Time of the last `epoll_wait`, relative to `begun`.
     last_poll: Duration,
-    /// Consecutive sleeps without an event.
-    naps: u32,
+    /// The value of `last_poll` at the end of the last wait.
+    awake_since: Duration,
     /// The executor runs tasks until a completion appears in memory, which only an alarm can post.
     runs_tasks: bool,
 }
@@ -163,7 +161,7 @@ impl Rings {
             spin: Spin::new(),
             begun: clock::monotonic(),
             last_poll: Duration::ZERO,
-            naps: 0,
+            awake_since: Duration::ZERO,
             runs_tasks: false,
         })
     }
@@ -222,7 +220,7 @@ impl Rings {
     /// * `EBADF`: the ring belongs to another thread.
     /// * `ETIME`: the time limit was reached and nothing was submitted.
     /// * `EINTR`: nothing was submitted, and a task that waited for a socket is ready, or a wait without a time limit
-    ///   was as long as [`NAP_FIRST`] and [`NAP_GROWTH`] permit.
+    ///   was as long as [`NAP`] or [`SLEEP_MAX`].
     pub fn enter(
         &mut self,
         fd: RawFd,
@@ -645,16 +643,14 @@ impl Rings {
         });
         let waited = if self.is_over(ring, wanted) { Ok(()) } else { self.sleep(ring, wanted, limit) };
         self.spin.ended(begun);
-        if waited.is_ok() {
-            self.naps = 0;
-        }
+        self.awake_since = self.last_poll;
         // A ready task is no completion, so `EINTR` tells glommio that the wait has ended early.
         waited.and(if self.rings[ring].queues.ready() >= wanted { Ok(()) } else { Err(libc::EINTR) })
     }
 
     fn sleep(&mut self, ring: usize, wanted: u32, limit: Option<Duration>) -> Result<(), Errno> {
         let mut now = self.begun.elapsed();
-        let until = now + limit.unwrap_or_else(|| NAP_FIRST * NAP_GROWTH.pow(self.naps.min(NAP_GROWTHS_MAX)));
+        let until = now + limit.unwrap_or(if now - self.awake_since > POLL_EVERY { NAP } else { SLEEP_MAX });
         loop {
             let next = self.timers.first().map_or(until, |(deadline, _)| until.min(*deadline));
             self.poll_events(Some(next.saturating_sub(now)))?;
@@ -664,7 +660,6 @@ impl Rings {
             }
             now = self.begun.elapsed();
             if until <= now {
-                self.naps += 1;
                 return Err(if limit.is_some() { libc::ETIME } else { libc::EINTR });
             }
         }

@@ -16,7 +16,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glommio::timer::Timer;
 use ringd_input::{pem, why_no_pem};
 use ringd_storage::dir::ownership::{create_file, create_subdirectory};
 use ringd_trust::{DIRECT_HTTP_1, Trust};
@@ -36,8 +35,8 @@ use super::expiry::{DateProblem, Validity};
 use super::verify::{CertificateRules, RuleVerifier, VerifiedChains};
 use super::worker::HandshakeWorker;
 use crate::config::tls::{TlsSettings, TlsVersions};
-use crate::shell::host::clock;
 use crate::shell::host::messages::{self, LogLimit};
+use crate::shell::host::{clock, interval};
 use crate::wire::certificate::revoked_serials;
 
 /// How often the files are checked for changes.
@@ -193,7 +192,7 @@ pub async fn watch(tls: Rc<TlsContext>) {
 
     let mut logged = Stamp::new();
     loop {
-        Timer::new(CHECK_INTERVAL).await;
+        interval::next(CHECK_INTERVAL).await;
 
         let (settings, known_stamp) = (tls.settings.clone(), tls.known_stamp.borrow().clone());
         let (purpose, dials) = (tls.purpose, tls.client.borrow().is_some());
