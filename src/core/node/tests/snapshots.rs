@@ -24,6 +24,28 @@ fn the_log_in_memory_does_not_grow_under_load() {
 }
 
 #[test]
+fn a_long_tail_stays_only_while_a_follower_needs_it() {
+    let mut cluster = TestCluster::with_leader(3);
+    let tails_mib = |cluster: &mut TestCluster| {
+        [0, 1].map(|node| {
+            cluster.nodes[node].shared.replica.trim_log(6 << 20);
+            cluster.nodes[node].log_memory().div_ceil(1 << 20)
+        })
+    };
+
+    cluster.stalled.push(2);
+    for seq in 0..20 {
+        cluster.put(0, seq, "/k", &"v".repeat(250_000), None);
+        cluster.run();
+    }
+    assert_eq!(tails_mib(&mut cluster), [5, 2]);
+
+    cluster.stalled.clear();
+    cluster.tick(2);
+    assert_eq!(tails_mib(&mut cluster), [2, 2]);
+}
+
+#[test]
 fn an_append_that_starts_before_the_commit_index_is_accepted() {
     let mut cluster = TestCluster::with_leader(3);
     cluster.put(0, 1, "/a", "1", None);

@@ -10,6 +10,9 @@ use ringd_storage::ids::RaftIndex;
 use super::{COMMITTED_BYTES_PER_READY_MAX, Replica};
 use crate::raft::entries::Entry;
 
+/// The entries that stay in memory in case of an election, or for a follower that returns.
+const SPARE_TAIL_BYTES: u64 = 2 << 20;
+
 /// The first entry of a read from the WAL.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NeededEntry {
@@ -116,11 +119,14 @@ impl Replica {
         if count > self.election_ticks { ReadFailure::Fatal } else { ReadFailure::Harmless }
     }
 
-    /// Removes the oldest committed entries from memory, until the others take at most `bytes_max`.
+    /// Removes the oldest committed entries from memory, until the others take at most `bytes_max`. Entries that nobody waits for
+    /// leave at [`SPARE_TAIL_BYTES`].
     ///
     /// Uncommitted entries stay, because raft-rs limits their total size, and subtracts the size of each one when it releases it.
     pub(crate) fn trim_log(&mut self, bytes_max: u64) {
         let released = self.released;
+        let unneeded = released.min(self.queued).min(self.held_by_followers().map_or(u64::MAX, RaftIndex::get));
+        self.raw.mut_store().trim(unneeded, SPARE_TAIL_BYTES);
         self.raw.mut_store().trim(released, bytes_max);
         self.drop_sent_batches();
     }
