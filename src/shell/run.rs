@@ -44,8 +44,8 @@ use super::member::log::Disk;
 use super::member::values::ValueFiles;
 use super::member::{compaction, differing, erasure, install, place, quorum, release, repair, snapshot, sync};
 use super::memory::budget::MemoryBudget;
-use super::memory::guard;
 use super::memory::limits::MemoryLimits;
+use super::memory::{allocator, guard};
 use super::net::callers::Callers;
 use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
@@ -379,6 +379,7 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(snapshot::run(Rc::clone(member), identity)).detach();
     glommio::spawn_local(snapshot::merge(Rc::clone(member))).detach();
     glommio::spawn_local(guard::run(Rc::clone(member))).detach();
+    glommio::spawn_local(allocator::run(Rc::clone(member))).detach();
     glommio::spawn_local(repair::serve_node(Rc::clone(member))).detach();
     glommio::spawn_local(place::place(Rc::clone(member))).detach();
     glommio::spawn_local(repair::serve_members(Rc::clone(member))).detach();

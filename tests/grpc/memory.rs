@@ -341,6 +341,19 @@ fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() 
 }
 
 #[test]
+fn the_memory_of_an_idle_member_follows_its_data() {
+    let (_instance, server, client) = start(&["--ringd-memory=8GiB"]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status of the process");
+    assert!(!status.contains("THP_enabled:\t1"), "huge pages would waste memory");
+
+    client.put_long_values(0..400, 1);
+    assert!(used_memory(&server) > 100_000_000);
+    client.call(&delete_request("long/", "long0")).expect("a deletion");
+    client.call(&CompactionRequest { revision: client.put("key", ""), physical: true }).expect("a compaction");
+    wait_until("the kernel to get the memory back", || used_memory(&server) < 50_000_000);
+}
+
+#[test]
 fn values_that_short_entries_copy_start_a_snapshot() {
     let (instance, _server, client) = start(&[LOW_MEMORY]);
     client.put("key", &"v".repeat(1 << 20));

@@ -28,6 +28,11 @@ pub fn release_free_memory() {
     mi_collect(true);
 }
 
+/// Like [`release_free_memory`], for the memory that has been free for the time of [`keep_free_memory`].
+pub fn release_expired_memory() {
+    mi_collect(false);
+}
+
 /// Creates the executor's handle for a file. The handle has its own descriptor.
 ///
 /// # Errors

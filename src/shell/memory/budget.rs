@@ -14,9 +14,6 @@ use crate::shell::memory::size::MemorySize;
 
 /// The assumed memory in a sandbox that hides it.
 const UNKNOWN_BYTES: u64 = 8 << 30;
-/// Up to this amount of memory, the process uses no huge pages, and a member keeps no free memory. The allocator's partly used
-/// huge pages take about 50 MiB.
-const SMALL_BYTES: u64 = 2 << 30;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 /// The limits of proxies without flags for them, which are the defaults of members. A proxy has no data, writes or log.
@@ -40,9 +37,7 @@ impl MemoryBudget {
     #[must_use]
     pub fn new(config: &Config, directory: &DataDir) -> Self {
         let budget = Self::of_process(Some(config), memory::available_beside([directory.wal(), directory.snap()]));
-        if budget.size.total() > SMALL_BYTES {
-            memory::reuse_free_memory();
-        } else {
+        if budget.size.is_small() {
             memory::return_free_memory();
         }
 
@@ -81,10 +76,6 @@ impl MemoryBudget {
         }
 
         let size = MemorySize { setting, available: available.unwrap_or(UNKNOWN_BYTES) };
-        if size.total() <= SMALL_BYTES {
-            memory::disable_huge_pages();
-        }
-
         let is_set = |name: FlagName| config.is_some_and(|config| config.given(name).is_some());
         let (ceilings, history) =
             config.map_or((PROXY_CEILINGS, 0), |config| (config.ceilings, config.history_bytes as u64));

@@ -15,6 +15,7 @@
 //!
 //! A [`proxy`] has the same pool for requests.
 
+pub mod allocator;
 pub mod budget;
 pub mod eviction;
 pub mod guard;

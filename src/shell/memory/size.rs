@@ -22,6 +22,8 @@ const CONNECTIONS_PERCENT: u64 = 2;
 const NO_CONNECTIONS_PERCENT: u64 = 94;
 /// A smaller `--ringd-memory` only moves values to disk earlier, because the process needs more in normal operation.
 const SETTING_BYTES_MIN: u64 = 250 << 20;
+/// See [`MemorySize::is_small`].
+const SMALL_BYTES: u64 = 2 << 30;
 
 /// The memory of a process, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,12 @@ impl MemorySize {
     #[must_use]
     pub fn total(self) -> u64 {
         self.setting.unwrap_or(self.available)
+    }
+
+    /// Whether the process can afford neither huge pages nor free memory in the allocator.
+    #[must_use]
+    pub fn is_small(self) -> bool {
+        self.total() <= SMALL_BYTES
     }
 
     /// The size at which the kernel kills the process. A setting above the available memory means that there is swap space.
