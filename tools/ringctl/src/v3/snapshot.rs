@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::digest::{self, SHA256};
 use indicatif::ProgressBar;
 use ringd_failover::Health;
 use ringd_messages::v3::{Method, SnapshotResponse, StatusResponse};
@@ -26,7 +27,6 @@ use ringd_storage::payload::MemberRecord;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::members::{cluster_id, member_id};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::bump;
 use super::error::{V3Error, V3Exit, V3Result};
@@ -153,7 +153,7 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
 
     let mut stream = client.open_stream(Method::Snapshot, &[]).await?;
     stream.send(&[], true).await?;
-    let (mut hash, mut last, mut bar) = (Sha256::new(), Vec::new(), None::<ProgressBar>);
+    let (mut hash, mut last, mut bar) = (digest::Context::new(&SHA256), Vec::new(), None::<ProgressBar>);
     while let Some(SnapshotResponse { blob, remaining_bytes, .. }) = stream.next_message().await? {
         let length = blob.len() as u64;
         bar.get_or_insert_with(|| terminal::progress(length + remaining_bytes, "snapshot", true)).inc(length);
@@ -167,7 +167,7 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
     if let Some(bar) = &bar {
         bar.finish_and_clear();
     }
-    if hash.finalize().as_slice() != last {
+    if hash.finish().as_ref() != last {
         return Err(RpcError::unexpected_response("the snapshot is incomplete: its hash does not match").into());
     }
 

@@ -1,6 +1,6 @@
 //! `Snapshot`: an etcd snapshot file of this member's keys, which is created while the client receives it.
 
-use sha2::{Digest as _, Sha256};
+use aws_lc_rs::digest::{self, SHA256};
 
 use super::maintenance::are_too_many;
 use crate::api::v3::maintenance::push_snapshot;
@@ -25,14 +25,17 @@ pub fn serve(calls: &mut Calls, id: CallId) -> CallResult {
     }
 
     let export = calls.front.member.node.borrow().begin_download();
-    calls.begin_long_later(id, Box::new(Exporting { export, hash: Sha256::new(), left: 0, blob: Vec::new() }));
+    calls.begin_long_later(
+        id,
+        Box::new(Exporting { export, hash: digest::Context::new(&SHA256), left: 0, blob: Vec::new() }),
+    );
     Ok(Next::Served)
 }
 
 struct Exporting {
     export: Export,
     /// The hash of everything that was sent.
-    hash: Sha256,
+    hash: digest::Context,
     /// Number of bytes that were not sent yet.
     left: u64,
     /// Data that was created, but not sent.
@@ -72,8 +75,8 @@ impl Exporting {
         self.blob = self.blob.split_off(ready);
 
         if step.is_done() {
-            let hash = self.hash.finalize();
-            calls.send(id, out, |out| push_snapshot(out, 0, hash.to_vec(), &version));
+            let hash = self.hash.finish();
+            calls.send(id, out, |out| push_snapshot(out, 0, hash.as_ref().to_vec(), &version));
             calls.finish(id, out);
             return Flow::Done;
         }

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use aws_lc_rs::digest::{self, SHA256};
 use ringd_storage::dir::private;
 use ringd_storage::etcd::file::{self, EtcdFault};
 use ringd_storage::etcd::schema::{bucket, name};
-use sha2::{Digest as _, Sha256};
 
 use crate::v3::bump::write_with_items;
 use crate::v3::error::{V3Error, V3Exit, V3Result};
@@ -18,7 +18,7 @@ use crate::v3::snapshot;
 /// Computes the hash with which a snapshot ends.
 struct HashedFile {
     file: File,
-    hash: Sha256,
+    hash: digest::Context,
 }
 
 impl Write for HashedFile {
@@ -40,9 +40,9 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
 
     let write = || -> Result<(), EtcdFault> {
         let original = file::open(&received, false).map_err(|error| error.fault)?;
-        let mut copy = HashedFile { file: private::create(&partial)?, hash: Sha256::new() };
+        let mut copy = HashedFile { file: private::create(&partial)?, hash: digest::Context::new(&SHA256) };
         write_with_items(&original, &[(bucket::META, name::HOLD_LEASES.as_bytes(), &[1])], &mut copy)?;
-        copy.file.write_all(&copy.hash.finalize())?;
+        copy.file.write_all(copy.hash.finish().as_ref())?;
         Ok(snapshot::publish(&copy.file, &partial, path)?)
     };
     let written = write();
