@@ -86,7 +86,7 @@ impl Mvcc {
         self.run(txn, &mut reader.running, &mut keys_max.saturating_add(decoding_cost(txn)))
     }
 
-    /// Executes the transaction with which Kubernetes writes an object: one comparison of a number holds, and one put follows. That
+    /// Executes the transaction with which Kubernetes writes an object: a number of a key is as expected, and its put follows. That
     /// needs no plan, and is never interrupted. Returns `None` for all other transactions.
     pub(super) fn put_if_unchanged(
         &mut self,
@@ -94,17 +94,18 @@ impl Mvcc {
         budget: &mut usize,
     ) -> Option<Result<Response, Rejection>> {
         let ([compare], [Op::Put(put)]) = (&txn.compares[..], &txn.success[..]) else { return None };
-        if !compare.range.is_one() || matches!(compare.operand, Operand::Value(_)) {
+        if compare.range != KeyRange::one(put.key) || matches!(compare.operand, Operand::Value(_)) {
             return None;
         }
-        let current = self.get(compare.range.key, self.revision).map(KeyValue::parts);
-        if !compares(compare, &current.unwrap_or_default()) {
+        let position = self.index.find(&self.versions, put.key);
+        let current = position.and_then(|position| self.versions.visible(self.index.head(position), self.revision));
+        if !compares(compare, &current.map(|version| version.kv.parts()).unwrap_or_default()) {
             return None;
         }
 
         Some(self.check_put(put).and_then(|()| {
             let mut changes = self.begin();
-            let prev = self.put(put, &mut changes)?;
+            let prev = self.put_at(position, put, &mut changes)?;
             changes.pay(budget);
             self.notes.set_branches(&[true]);
             self.commit(changes);

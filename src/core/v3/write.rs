@@ -7,6 +7,7 @@ use ringd_storage::ids::{LeaseId, Term, UnixNanos};
 use ringd_storage::payload::codec;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, LeaseRecord, Op, Put, Txn, Write};
 
+use super::index::KeyPosition;
 use super::key_value::{KeyValue, Parts};
 use super::lease::{LEASE_TTL_MAX, LEASED_KEY_BYTES};
 use super::needed::NeededValues;
@@ -120,7 +121,16 @@ impl Mvcc {
     /// # Errors
     /// [`Rejection::KeyNotFound`] if the put keeps the value or lease of a key that doesn't exist.
     pub(super) fn put(&mut self, put: &Put<'_>, changes: &mut Changes) -> Result<Option<KeyValue>, Rejection> {
-        let position = self.index.find(&self.versions, put.key);
+        self.put_at(self.index.find(&self.versions, put.key), put, changes)
+    }
+
+    /// Like [`Self::put`], for a caller that has searched the index for the key.
+    pub(super) fn put_at(
+        &mut self,
+        position: Option<KeyPosition>,
+        put: &Put<'_>,
+        changes: &mut Changes,
+    ) -> Result<Option<KeyValue>, Rejection> {
         let head = position.map_or(NONE, |position| self.index.head(position));
         let old = (head != NONE).then(|| &self.versions[head]).filter(|old| !old.is_deleted());
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
@@ -177,7 +187,7 @@ impl Mvcc {
     }
 
     /// Deletes the key at `position`. Returns its last version, or `None` if it was already deleted.
-    fn delete(&mut self, position: super::index::KeyPosition, changes: &mut Changes) -> Option<&KeyValue> {
+    fn delete(&mut self, position: KeyPosition, changes: &mut Changes) -> Option<&KeyValue> {
         let head = self.index.head(position);
         let old = &self.versions[head];
         if old.is_deleted() {

@@ -39,6 +39,7 @@ impl<'a> KeyValueRecord<'a> {
     }
 
     /// Decodes a message, whose fields may have any order. Returns `None` if it is malformed or has unknown fields.
+    #[inline]
     #[must_use]
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
         let mut record = Self::default();

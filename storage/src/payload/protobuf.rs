@@ -113,7 +113,7 @@ pub fn number_in(message: &[u8], wanted: u32) -> Result<i64, Malformed> {
     Ok(found)
 }
 
-#[inline]
+#[inline(always)]
 fn varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
     take_varint(bytes)?.ok_or(Malformed("unexpected EOF"))
 }
@@ -122,8 +122,20 @@ fn varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
 ///
 /// # Errors
 /// The varint is longer than ten bytes.
-#[inline]
+#[inline(always)]
 pub fn take_varint(bytes: &mut &[u8]) -> Result<Option<u64>, Malformed> {
+    // All tags and most lengths have one or two bytes.
+    let (value, rest) = match **bytes {
+        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => return take_long_varint(bytes),
+    };
+    *bytes = rest;
+    Ok(Some(value))
+}
+
+#[inline]
+fn take_long_varint(bytes: &mut &[u8]) -> Result<Option<u64>, Malformed> {
     let mut value = 0;
     for (at, &byte) in bytes.iter().enumerate().take(10) {
         value |= u64::from(byte & 0x7f) << (7 * at);
@@ -159,13 +171,12 @@ pub const fn varint_len(number: u64) -> usize {
 
 /// Appends a varint.
 #[inline]
-pub fn push_varint(out: &mut Vec<u8>, number: u64) {
-    if number < 0x80 {
-        return out.push(number as u8);
+pub fn push_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
     }
-    let mut bytes = [0; VARINT_BYTES_MAX];
-    let length = put_varint(&mut bytes, 0, number);
-    out.extend_from_slice(&bytes[..length]);
+    out.push(number as u8);
 }
 
 /// Writes a varint at the index `at`, and returns the index after it.
@@ -183,9 +194,10 @@ fn put_varint(into: &mut [u8], mut at: usize, mut number: u64) -> usize {
 /// Appends an integer field, unless it is zero.
 #[inline]
 pub fn push_number(out: &mut Vec<u8>, field: u8, number: u64) {
-    let mut bytes = [0; NUMBER_FIELD_BYTES_MAX];
-    let length = put_number(&mut bytes, 0, field, number);
-    out.extend_from_slice(&bytes[..length]);
+    if number != 0 {
+        out.push(number_tag(field));
+        push_varint(out, number);
+    }
 }
 
 /// Writes an integer field at the index `at`, unless it is zero. Returns the index after the field.
