@@ -151,6 +151,21 @@ fn check_config_finds_errors_of_a_start_and_writes_nothing() {
 }
 
 #[test]
+fn check_config_warns_of_a_quota_that_the_disk_cannot_hold() {
+    let instance = Instance::new();
+    let warns = |quota| {
+        let result =
+            instance.command().args(["--check-config", "--quota-backend-bytes", quota]).output().expect("a program");
+        assert!(result.status.success(), "{result:?}");
+        String::from_utf8_lossy(&result.stdout).contains("but the disk has room for only")
+    };
+    assert_eq!(["1MiB", "1000PiB", "-1"].map(warns), [false, true, false]);
+
+    let _server = instance.start();
+    assert_eq!(["1MiB", "1000PiB"].map(warns), [false, true]);
+}
+
+#[test]
 fn check_config_works_for_a_running_member() {
     let instance = Instance::new();
     let server = instance.start();

@@ -8,8 +8,10 @@ use std::path::Path;
 
 use ringd_input::visible;
 use ringd_storage::dir::datadir::{DataDir, examine, warn_of_access};
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::{exchange, foreign};
 use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::Medium as _;
 use ringd_storage::log::recover::holds_wal;
 use rustix::fs::{Access, access};
 
@@ -21,6 +23,8 @@ use crate::config::log::LogOutput;
 use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::{ClusterState, StartupNotice, url};
+use crate::core::disk::disk_budget::{DiskBudget, state_bytes_max};
+use crate::core::disk::ledger::Ledger;
 use crate::shell::host::clock;
 use crate::shell::host::messages::why;
 use crate::shell::net::tls::expiry::DateProblem;
@@ -77,7 +81,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     }
 
     let (warnings, errors) = flaws(config);
-    for warning in warnings {
+    for warning in warnings.into_iter().chain(quota_warning(config)) {
         let _ = writeln!(text, "warning: {warning}");
     }
 
@@ -107,6 +111,36 @@ fn report_directory(config: &Config, text: &mut String) -> Vec<String> {
     let unusable = examine(&config.data_dir, config.wal_dir.as_deref()).err();
     let is_restored_again = config.restore_from.is_some() && DataDir::is_marked_incomplete(&config.data_dir);
     Vec::from_iter(unusable.filter(|_| !is_restored_again).map(|error| error.to_string()))
+}
+
+/// Warns if the disk is full before the quota is.
+fn quota_warning(config: &Config) -> Option<String> {
+    let quota = Some(config.ceilings.quota).filter(|quota| *quota < u64::MAX && !role::is_proxy(config))?;
+    let usage = disk_usage(config).ok()?;
+    let fitting = state_bytes_max(&usage, DiskBudget::new(&usage, config.limits.body_bytes_max).segment_bytes);
+
+    (quota > fitting).then(|| {
+        format!(
+            "--quota-backend-bytes is {} MiB, but the disk has room for only {} MiB of data, because ringd needs three times their \
+             size. Unlike a full quota, a full disk also stops the renewals of Kubernetes: enlarge the disk, or lower the quota to {}MiB",
+            quota >> 20,
+            fitting >> 20,
+            // The rest is for the reserve of the quota.
+            ((fitting / 4 * 3) >> 20).max(1)
+        )
+    })
+}
+
+/// The space that the member has, or would get at its first start.
+fn disk_usage(config: &Config) -> io::Result<Usage> {
+    let closest = |path: &Path| FsMedium::open(path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new(".")));
+    let (wal, snap) = (closest(&role::wal_dir(config))?, closest(&config.data_dir.join("member/snap"))?);
+    if has_log(config) && !etcd::owns_directory(config) {
+        return Ok(Ledger::measure(&wal, &snap)?.usage());
+    }
+
+    let (log_free, snapshots_free) = (wal.free_bytes()?, snap.free_bytes()?);
+    Ok(Usage { log: 0, snapshots: 0, log_free, snapshots_free, is_shared: wal.shares_disk(&snap)? })
 }
 
 fn is_exchanging(config: &Config) -> bool {
