@@ -26,6 +26,7 @@ pub struct V3Work {
     pub name: &'static str,
     pub clients: u64,
     pub streams: u64,
+    pub writers: u64,
     pub keys: u64,
     pub value_size: u64,
 }
@@ -93,8 +94,8 @@ impl Load {
     }
 
     fn run_v3_with(&self, server: &Server, flags: &[&str], work: &V3Work, seconds: f64) -> Result<Sample, Error> {
-        let streams = work.streams.to_string();
-        let command = [&["v3", work.name, "--streams", &streams], flags].concat();
+        let (streams, writers) = (work.streams.to_string(), work.writers.to_string());
+        let command = [&["v3", work.name, "--streams", &streams, "--writers", &writers], flags].concat();
         self.measure_values(
             server,
             &command,

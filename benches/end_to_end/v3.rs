@@ -11,7 +11,7 @@ use crate::{Bench, Pair, VALUE_SIZE};
 const KEY_BYTES: u64 = "/ringbench/k00000000".len() as u64;
 
 pub const fn work(name: &'static str, clients: u64, streams: u64) -> V3Work {
-    V3Work { name, clients, streams, keys: 10_000, value_size: VALUE_SIZE }
+    V3Work { name, clients, streams, writers: 1, keys: 10_000, value_size: VALUE_SIZE }
 }
 
 /// The measurements, with the goals for requests per second and for CPU time per request in relation to etcd.
@@ -26,7 +26,7 @@ const ROWS: [(V3Work, Goal, Goal); 11] = [
     (work("lease", 64, 16), Goal::None, Goal::None),
     (work("watch", 100, 1), Goal::None, Goal::None),
     (work("watch", 100, 100), Goal::None, Goal::None),
-    (work("prefixes", 100, 100), Goal::None, Goal::None),
+    (V3Work { writers: 128, ..work("prefixes", 100, 100) }, Goal::None, Goal::None),
 ];
 
 /// The loads that are measured with and without authentication.

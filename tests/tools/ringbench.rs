@@ -33,6 +33,24 @@ fn large_values_are_written_and_read_over_tls() {
 }
 
 #[test]
+fn several_writers_reach_all_watched_prefixes() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    let ringbench = |writers| {
+        let mut command = Command::new(build_program("ringbench"));
+        command.args(["v3", "prefixes", "--clients=2", "--streams=5", "--duration=600s", "--writers", writers]);
+        command.args(["--target", &instance.client_url()]).stdout(Stdio::null());
+        command
+    };
+
+    let refused = ringbench("11").output().expect("ringbench runs");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("a stream for each writer"), "{refused:?}");
+
+    let _ringbench = ProcessGroup::spawn(&mut ringbench("3"));
+    wait_until("a key below each prefix", || instance.grpc().range("/", "0").count == 10);
+}
+
+#[test]
 fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
     let (instance, mut command) = kubernetes();
     let _server = instance.start();

@@ -195,6 +195,9 @@ pub struct V3Options {
     /// Number of streams on each connection; each stream has one request at a time
     #[arg(long, default_value_t = 1, value_parser = count(MAX_STREAMS))]
     pub streams: usize,
+    /// Number of writes at a time for `prefixes`
+    #[arg(long, default_value_t = 1, value_parser = count(MAX_STREAMS))]
+    pub writers: usize,
     #[command(flatten)]
     pub load: LoadOptions,
 }

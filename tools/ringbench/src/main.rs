@@ -87,7 +87,12 @@ fn check_v2_is_on(writes: &Measurement) -> Result<(), BenchError> {
 }
 
 fn run_v3(options: &V3Options) -> Result<(), BenchError> {
-    let V3Options { operation, streams, load } = options;
+    let V3Options { operation, streams, writers, load } = options;
+    if *writers > 1 && *operation != v3::V3Operation::Prefixes || *writers > load.clients * streams {
+        return Err(BenchError::Unsupported(
+            "--writers only works with `prefixes`, and needs a stream for each writer",
+        ));
+    }
     if load.new_connections || load.rate.is_some() {
         return Err(BenchError::Unsupported("--new-connections and --rate only work with `put` and `get`"));
     }
@@ -98,6 +103,7 @@ fn run_v3(options: &V3Options) -> Result<(), BenchError> {
         tls: tls_target(&load.target, &load.tls)?.map(|tls| tls.for_http2()),
         clients: load.clients,
         streams: *streams,
+        writers: *writers,
         prefix: &load.prefix,
         key_space: load.key_space,
         value_size: load.value_size,

@@ -44,6 +44,8 @@ pub struct V3Plan<'a> {
     pub clients: usize,
     /// Number of streams on each connection.
     pub streams: usize,
+    /// Number of writes in progress for [`V3Operation::Prefixes`], at most one for each stream. Otherwise 1.
+    pub writers: usize,
     pub prefix: &'a str,
     pub key_space: usize,
     pub value_size: usize,
@@ -72,14 +74,15 @@ enum Workload {
     Batch(CallBatch),
     /// Each stream renews its lease again after each response.
     RenewLeases,
-    /// An additional connection writes a key when all events of the last write have arrived.
+    /// On an additional connection, each writer puts a key when all events of its last write have arrived. The writers divide the
+    /// watchers among themselves.
     Watch {
         put: MessageTemplate,
         /// Number of watchers that still have to receive an event. At first, each of them receives the confirmation of its
         /// watch.
         pending: usize,
-        /// Time of the last write, or `None` until all watches are confirmed.
-        put_at: Option<Instant>,
+        /// Time of each writer's last write, or `None` until all watches are confirmed.
+        put_at: Option<Vec<Instant>>,
         rng: Rng,
     },
 }
@@ -306,7 +309,9 @@ impl<'a> V3Generator<'a> {
     fn stalled_calls(&self, now: Instant) -> u64 {
         let is_stalled = |sent_at: &Instant| now.saturating_duration_since(*sent_at) > RESPONSE_TIMEOUT;
         match &self.workload {
-            Workload::Watch { pending, put_at, .. } => put_at.filter(is_stalled).map_or(0, |_| *pending as u64),
+            Workload::Watch { pending, put_at, .. } => {
+                (put_at.iter().flatten().filter(|put_at| is_stalled(put_at)).count() * pending) as u64
+            }
             _ => {
                 let sent_at = self.connections.iter().flat_map(|connection| connection.sent_at.values());
                 sent_at.filter(|sent_at| is_stalled(sent_at)).count() as u64
@@ -362,23 +367,33 @@ impl<'a> V3Generator<'a> {
             }
             // Responses to writes aren't measured.
             (Workload::Watch { .. }, _) if index == self.plan.clients => {}
-            (Workload::Watch { put, pending, put_at, rng }, GrpcEvent::Message { .. }) => {
+            (Workload::Watch { put, pending, put_at, rng }, GrpcEvent::Message { stream, .. }) => {
+                let V3Plan { clients, streams, writers, .. } = *self.plan;
+                let writer = (index * streams + (stream / 2) as usize) % writers;
                 if let Some(put_at) = put_at {
-                    self.measurement.count(200, now.saturating_duration_since(*put_at));
+                    self.measurement.count(200, now.saturating_duration_since(put_at[writer]));
                 }
                 // Another client may write to the same keys.
                 *pending = pending.saturating_sub(1);
-                if *pending == 0 {
-                    let watchers = self.plan.clients * self.plan.streams;
-                    let is_shared_key = self.plan.operation == V3Operation::Watch;
-                    let (receivers, key) = if is_shared_key { (watchers, 0) } else { (1, rng.below(watchers)) };
-                    (*pending, *put_at) = (receivers, Some(now));
-                    let message = put.message(key).to_vec();
-                    let writer = &mut self.connections[self.plan.clients].connection.grpc;
-                    let stream = writer.start_call(PUT, self.plan.authority);
-                    writer.send_message(stream, &message, true);
-                    self.flush(self.plan.clients)?;
+                if *pending > 0 {
+                    return Ok(());
                 }
+
+                let (watchers, is_shared_key) = (clients * streams, self.plan.operation == V3Operation::Watch);
+                *pending = if is_shared_key { watchers } else { 1 };
+                let due = if put_at.is_some() { writer..writer + 1 } else { 0..writers };
+                for writer in due {
+                    put_at.get_or_insert_with(|| vec![now; writers])[writer] = now;
+                    let key = if is_shared_key {
+                        0
+                    } else {
+                        writer + writers * rng.below((watchers - writer).div_ceil(writers))
+                    };
+                    let grpc = &mut self.connections[clients].connection.grpc;
+                    let stream = grpc.start_call(PUT, self.plan.authority);
+                    grpc.send_message(stream, put.message(key), true);
+                }
+                self.flush(clients)?;
             }
             (Workload::RenewLeases | Workload::Watch { .. }, GrpcEvent::End { .. }) => {
                 return Err(self.connection_closed());
@@ -407,6 +422,7 @@ mod tests {
             tls: None,
             clients: 1,
             streams: 1,
+            writers: 1,
             prefix: "/",
             key_space: 1,
             value_size: 1,
