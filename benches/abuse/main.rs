@@ -2,7 +2,7 @@
 //!
 //! Each measurement uses a new server. The waiting client reads one small key again and again on its own connection.
 //!
-//! `cargo bench --bench abuse` prints Markdown for `RESULTS.md`. `-- --help` lists the options.
+//! `cargo bench --profile dist --bench abuse` prints Markdown for `RESULTS.md`. `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -105,7 +105,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     let programs = Programs::find(None)?;
     let dir = tempfile::Builder::new().prefix("abuse-").tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let mut text = format!(
-        "# Expensive requests\n\n`cargo bench --bench abuse`: the longest time that a client waited for a small key during the \
+        "# Expensive requests\n\n`cargo bench --profile dist --bench abuse`: the longest time that a client waited for a small key during the \
          expensive requests of another client. Medians of {} rounds, each with new servers.\n\n",
         options.rounds
     );

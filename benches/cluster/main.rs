@@ -1,7 +1,7 @@
 //! Measures clusters of three members on one machine: the first start, replicated writes, and a follower that catches up.
 //! Compares ringd and etcd where possible.
 //!
-//! `cargo bench --bench cluster` takes a few minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
+//! `cargo bench --profile dist --bench cluster` takes a few minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
 //! options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

@@ -3,7 +3,7 @@
 //! Each measurement uses a new server. A ratio of about 10 means linear costs, and one of about 100 quadratic costs. Other
 //! processes affect processor time much less than they affect durations.
 //!
-//! `cargo bench --bench costs` prints Markdown for `RESULTS.md`. `RINGD_BIN` selects another build of the server, and
+//! `cargo bench --profile dist --bench costs` prints Markdown for `RESULTS.md`. `RINGD_BIN` selects another build of the server, and
 //! `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

@@ -3,14 +3,17 @@
 //! In each round, the same load is applied to both servers, one after the other. The medians of all rounds are
 //! reported. ringd uses one core, and etcd all of them.
 //!
-//! `cargo bench --bench end_to_end` measures everything. `-- --help` lists the options. `-- --only floor` compares ringd
-//! with a minimal event loop instead of etcd. `-- --only production` measures mutual TLS, long values and compactions.
+//! `cargo bench --profile dist --bench end_to_end` measures everything. `-- --help` lists the options. `-- --only floor` compares ringd
+//! with a minimal event loop instead of etcd. `-- --only production` measures mutual TLS, long values and compactions, and
+//! `-- --only footprint` memory, idle time and restarts.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod floor;
+mod footprint;
 mod load;
 mod machine;
+mod maintenance;
 mod minimal;
 mod production;
 mod v3;
@@ -33,7 +36,8 @@ const KEY_SPACES: [u64; 2] = [1, 10_000];
 /// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
-const PARTS: [&str; 10] = ["get", "put", "v3", "v3-auth", "production", "floor", "auth", "flushes", "sync", "cold"];
+const PARTS: [&str; 11] =
+    ["get", "put", "v3", "v3-auth", "production", "footprint", "floor", "auth", "flushes", "sync", "cold"];
 /// Another name of the part `floor`.
 const FLOOR_ALIAS: &str = "constant";
 /// The hidden argument that makes this program the server in [`minimal`], which sends recorded responses.
@@ -153,6 +157,7 @@ impl Bench<'_> {
             "v3" => self.v3(),
             "v3-auth" => self.v3_auth(),
             "production" => self.production(),
+            "footprint" => self.footprint(),
             "auth" => self.auth(),
             "flushes" => self.flushes(),
             "sync" => self.sync(),

@@ -1,26 +1,25 @@
-//! Measures a load like that of a production cluster: mutual TLS, several calls on each connection, long values, and regular
-//! compactions. Compares ringd, etcd and the [minimal server](crate::minimal), with one member and with three.
+//! Measures a load like that of a production cluster: mutual TLS, several calls on each connection, long values, regular
+//! compactions, kubeadm's flags, and members that were restarted. Compares ringd, etcd and the [minimal server](crate::minimal),
+//! with one member and with three.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd_storage::payload::protobuf::push_bytes;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::bench::Error;
-use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program, cpu_time, process_figure, request};
+use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program, cpu_time, process_figure, request, wait_until_idle};
 use ringd_testkit::bench::ringbench::figure;
-use ringd_testkit::bench::servers::{LARGE_QUOTA, Server};
+use ringd_testkit::bench::servers::{self, Server};
 use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
 use ringd_testkit::{LoopDisk, metric};
-use serde_json::Value;
 
 use crate::floor::call_response;
 use crate::load::error_note;
 use crate::machine::Device;
+use crate::maintenance::{CALL_LIMIT, Compactions, save_all, status, with_compactions};
 use crate::{Bench, MINIMAL_SERVER, minimal};
 
 const CONNECTIONS: u64 = 8;
@@ -32,11 +31,8 @@ const LISTED_KEYS: u64 = 2500;
 /// The time between two compactions. Measurements that are too short for [`COMPACTIONS_MIN`] compact more often.
 const COMPACTION_PERIOD: Duration = Duration::from_secs(5);
 const COMPACTIONS_MIN: u32 = 3;
-/// The time between two measurements of the memory.
-const MEMORY_PERIOD: Duration = Duration::from_millis(20);
 /// The size of a loop device.
 const IMAGE_BYTES: u64 = 16 << 30;
-const CALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// The results of one run of `ringbench`.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +69,7 @@ const ROWS: [Row; 12] = [
     (WRITE_RATE, 0, |round| round.writes.per_second),
     ("CPU µs per write", 1, |round| round.writes.cpu_us),
     ("p99.9 of writes, ms", 1, |round| round.writes.p999_ms),
-    ("peak resident memory, MiB", 0, |round| round.peak_mib),
+    ("peak memory at this rate, MiB", 0, |round| round.peak_mib),
     ("bytes written per byte", 2, |round| round.written_per_byte),
     ("flushes per batch", 2, |round| round.flushes_per_batch),
     ("reads/s", 0, |round| round.reads.per_second),
@@ -137,14 +133,21 @@ impl Bench<'_> {
 
         Ok(format!(
             "\n## Production load\n\nMutual TLS, {CONNECTIONS} connections × {STREAMS} calls to the leader, transactions on {KEYS} \
-             keys with values of {VALUE_BYTES} B, a compaction every {:.1} s, and a new cluster in each round. The members and the \
-             load share all cores. CPU is the sum of all members. Memory is that of the largest member during the writes. Bytes \
+             keys with values of {VALUE_BYTES} B, a compaction every {:.1} s, kubeadm's --snapshot-count, and a new cluster in each \
+             round, which restarts after its keys are written. The members and the load share all cores. \
+             CPU is the sum of all members. Memory is that of the largest member during the writes. Bytes \
              written are those of an average member, for each byte of a value. Flushes include those for snapshots, for new \
              segments and of other processes. The bare loop only does TLS, and one durable write per batch.\n\n{}{skipped}{}",
             self.compaction_period().as_secs_f64(),
             table.markdown(),
             error_note(&errors)
         ))
+    }
+
+    /// ringd, and etcd if it is installed.
+    pub fn production_programs(&self) -> impl Iterator<Item = (&'static str, servers::Program)> {
+        let both = [("ringd", Some(&self.programs.ringd)), ("etcd", self.programs.etcd.as_ref())];
+        both.into_iter().filter_map(|(name, program)| Some((name, program?.as_in_production())))
     }
 
     /// A new file system on the disk of `--dir`. ext4 has a journal.
@@ -167,19 +170,18 @@ impl Bench<'_> {
         parent: &Path,
         certificates: &CertificateFiles,
     ) -> Result<[Vec<Round>; 3], Error> {
-        let (ringd, etcd) = (&self.programs.ringd, self.programs.etcd.as_ref());
-        let flags = [&ringd.flags[..], &[LARGE_QUOTA.to_owned()]].concat();
-        let mut programs = vec![Program { name: "ringd", path: ringd.path.clone(), flags }];
-        programs.extend(etcd.map(|etcd| Program {
-            name: "etcd",
-            path: etcd.path.clone(),
-            flags: vec![LARGE_QUOTA.to_owned()],
-        }));
+        let of_cluster =
+            |(name, program): (_, servers::Program)| Program { name, path: program.path, flags: program.flags };
+        let programs: Vec<_> = self.production_programs().map(of_cluster).collect();
 
         let (dir, mut rounds) = (parent.join("production"), <[Vec<Round>; 3]>::default());
         for round in 0..self.options.rounds {
             for side in (round..).take(programs.len()).map(|turn| turn % programs.len()) {
-                let cluster = Cluster::launch_with(&programs[side], &dir, members, Some(certificates))?;
+                let mut cluster = Cluster::launch_with(&programs[side], &dir, members, Some(certificates))?;
+                Target::of_cluster(self, &cluster, members, certificates)?.fill()?;
+                (0..members).for_each(|number| cluster.kill(number));
+                (0..members).try_for_each(|number| cluster.launch(number))?;
+
                 let target = Target::of_cluster(self, &cluster, members, certificates)?;
                 rounds[side].push(target.measure(&dir)?);
 
@@ -235,6 +237,10 @@ fn keys() -> String {
     format!("--clients {CONNECTIONS} --streams {STREAMS} --key-space {KEYS}")
 }
 
+fn listed_keys() -> String {
+    format!("--prefix /listed --key-space {LISTED_KEYS}")
+}
+
 impl<'a> Target<'a> {
     fn of_cluster(
         bench: &'a Bench<'a>,
@@ -271,12 +277,18 @@ impl<'a> Target<'a> {
         Ok([call_response(self.addresses[0], "/etcdserverpb.KV/Range", &key)?, write])
     }
 
-    /// Reads come first, so that the background work after the writes doesn't count as their processor time.
+    /// Writes the keys, and waits until a snapshot has them.
+    fn fill(&self) -> Result<(), Error> {
+        self.run(&self.tls_url, &format!("get {}", keys()), 0.1)?;
+        self.run(&self.tls_url, &format!("get {}", listed_keys()), 0.1)?;
+        self.addresses.iter().try_for_each(|address| save_all(*address))?;
+        wait_until_idle(&self.pids)
+    }
+
+    /// Reads come first, so that the compactions after the writes don't count as their processor time.
     fn measure(&self, dir: &Path) -> Result<Round, Error> {
-        let (keys, address) = (keys(), self.addresses[0]);
-        let listed = format!("--prefix /listed --key-space {LISTED_KEYS}");
-        self.run(&self.tls_url, &format!("get {keys}"), 0.5)?;
-        self.run(&self.tls_url, &format!("get {listed}"), 0.5)?;
+        let (keys, listed, address) = (keys(), listed_keys(), self.addresses[0]);
+        wait_until_idle(&self.pids)?;
 
         let seconds = self.bench.options.seconds;
         let reads = self.run(&self.tls_url, &format!("get --no-fill {keys}"), seconds)?;
@@ -288,15 +300,8 @@ impl<'a> Target<'a> {
         let (pids, device) = (&self.pids, Device::of(dir)?);
         let flushes = || device.as_ref().map_or(Ok(f64::NAN), |device| device.flushes().map(|count| count as f64));
         let (flushes_before, batches_before) = (flushes()?, self.batches()?);
-        let (writes, peak_kib) = thread::scope(|scope| {
-            let ((compacting, compactions_end), (sampling, samples_end)) = (mpsc::channel(), mpsc::channel());
-            let compactions = scope.spawn(move || compact_regularly(address, period, &compactions_end));
-            let peak = scope.spawn(move || peak_kib(pids, &samples_end));
-            let writes = self.run(&self.tls_url, &format!("txn --no-fill {keys}"), seconds);
-            drop((compacting, sampling));
-            compactions.join().expect("the thread doesn't panic")?;
-            Ok::<_, Error>((writes?, peak.join().expect("the thread doesn't panic")?))
-        })?;
+        let write = || self.run(&self.tls_url, &format!("txn --no-fill {keys}"), seconds);
+        let (writes, peak_mib) = with_compactions(address, pids, Compactions { period, writes: 1 }, write)?;
 
         let written = (self.written_bytes()? - written_before) / self.pids.len() as f64;
         Ok(Round {
@@ -304,7 +309,7 @@ impl<'a> Target<'a> {
             reads,
             tls_list_ms: tls_lists.cpu_us / 1e3,
             plain_list_ms: plain_lists.cpu_us / 1e3,
-            peak_mib: peak_kib / 1024.0,
+            peak_mib,
             written_per_byte: written / (writes.requests * VALUE_BYTES as f64),
             flushes_per_batch: (flushes()? - flushes_before) / (self.batches()? - batches_before),
             errors: [writes, reads, tls_lists, plain_lists].iter().map(|sample| sample.errors).sum(),
@@ -346,47 +351,4 @@ impl<'a> Target<'a> {
     fn written_bytes(&self) -> Result<f64, Error> {
         self.pids.iter().map(|pid| process_figure(*pid, "io", "write_bytes:")).sum()
     }
-}
-
-/// Calls the v3 API.
-fn call(address: SocketAddr, path: &str, message: &str) -> Result<Value, Error> {
-    let (status, body) = request(address, "POST", path, message, CALL_LIMIT)?;
-    // The body may be a single chunk.
-    match body.find('{').zip(body.rfind('}')) {
-        Some((start, end)) if status == 200 => Ok(serde_json::from_str(&body[start..=end])?),
-        _ => Err(format!("{path}: {status} {body}").into()),
-    }
-}
-
-fn status(address: SocketAddr) -> Result<Value, Error> {
-    call(address, "/v3/maintenance/status", "{}")
-}
-
-/// Waits for `time`. Returns false as soon as the sender of `end` is dropped.
-fn continues_after(time: Duration, end: &Receiver<()>) -> bool {
-    end.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
-}
-
-/// Compacts up to the current revision after each `period`.
-fn compact_regularly(address: SocketAddr, period: Duration, end: &Receiver<()>) -> Result<(), Error> {
-    let (mut due, mut compacted) = (Instant::now() + period, Value::Null);
-    while continues_after(due.saturating_duration_since(Instant::now()), end) {
-        let revision = status(address)?["header"]["revision"].take();
-        if revision != compacted {
-            call(address, "/v3/kv/compaction", &format!(r#"{{"revision":{revision}}}"#))?;
-        }
-        (due, compacted) = (due + period, revision);
-    }
-    Ok(())
-}
-
-/// The highest resident memory of any of these processes. It includes mapped files, in which etcd has its values.
-fn peak_kib(pids: &[u32], end: &Receiver<()>) -> Result<f64, Error> {
-    let mut peak = 0.0_f64;
-    while continues_after(MEMORY_PERIOD, end) {
-        for pid in pids {
-            peak = peak.max(process_figure(*pid, "status", "VmRSS:")?);
-        }
-    }
-    Ok(peak)
 }

@@ -7,9 +7,6 @@ use ringd_testkit::bench::table::{self, Goal, Table, median, ratio};
 use crate::load::{self, Sample, V3Work};
 use crate::{Bench, Pair, VALUE_SIZE};
 
-/// The length of the keys that `ringbench` writes.
-const KEY_BYTES: u64 = "/ringbench/k00000000".len() as u64;
-
 pub const fn work(name: &'static str, clients: u64, streams: u64) -> V3Work {
     V3Work { name, clients, streams, writers: 1, keys: 10_000, value_size: VALUE_SIZE }
 }
@@ -130,29 +127,9 @@ impl Bench<'_> {
         }
         let errors = crate::pairs_errors(&pairs);
         Ok(format!(
-            "\n## The v3 API\n\n{}\nThe longest stall of ringd's main loop, including starts: {stall:.1} ms (goal: 5).\n{}{}",
+            "\n## The v3 API\n\n{}\nThe longest stall of ringd's main loop, including starts: {stall:.1} ms (goal: 5).\n{}",
             table.markdown(),
-            self.v3_memory()?,
             load::error_note(&errors)
-        ))
-    }
-
-    /// The memory for many small keys.
-    fn v3_memory(&self) -> Result<String, Error> {
-        let work = V3Work { keys: 1_000_000, ..work("get", 64, 16) };
-        let both = self.start_both("v3-memory")?;
-        let mut figures = Vec::new();
-        for server in [Some(&both.0), both.1.as_ref()].into_iter().flatten() {
-            let before = server.resident_bytes()?;
-            self.load.run_v3(server, &work, true)?;
-            figures.push((server.resident_bytes()? - before) / 1e6);
-        }
-        let data = (work.keys * (KEY_BYTES + work.value_size)) as f64 / 1e6;
-        let etcd = figures.get(1).map(|etcd| format!(", etcd {etcd:.0} MB")).unwrap_or_default();
-        let goal = Goal::AtMost(2.5).verdict(Some(figures[0] / data));
-        Ok(format!(
-            "Memory for a million keys with {data:.0} MB of names and values: ringd {:.0} MB ({goal}){etcd}.\n",
-            figures[0]
         ))
     }
 }

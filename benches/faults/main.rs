@@ -1,6 +1,6 @@
 //! Measures what the clients of two members notice of a fault of the third, on simulated cloud disks and links. Compares ringd and etcd.
 //!
-//! `cargo bench --bench faults` needs root, takes about ten minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
+//! `cargo bench --profile dist --bench faults` needs root, takes about ten minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 

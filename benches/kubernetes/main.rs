@@ -6,7 +6,7 @@
 //! The restart of a kube-apiserver, which lists all objects, is measured on a cluster of its own. Its share of all requests
 //! would otherwise depend on the duration, and so would the p99.
 //!
-//! `cargo bench --bench kubernetes` takes up to an hour, prints Markdown for `RESULTS.md` and draws `kubernetes.svg`.
+//! `cargo bench --profile dist --bench kubernetes` takes up to an hour, prints Markdown for `RESULTS.md` and draws `kubernetes.svg`.
 //! `-- --nodes 1000,5000 --seconds 10 --members 1` is a short run. `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -19,7 +19,7 @@ use clap::Parser;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::bench::cluster::{Cluster, Program, process_figure};
 use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
-use ringd_testkit::bench::servers::{LARGE_QUOTA, Programs};
+use ringd_testkit::bench::servers::{KUBEADM_SNAPSHOTS, LARGE_QUOTA, Programs};
 use ringd_testkit::bench::table::{Table, number};
 use ringd_testkit::bench::{self, Error};
 use ringd_testkit::build_program;
@@ -72,8 +72,9 @@ fn measure(options: &Options) -> Result<String, Error> {
     let ringbench = build_program("ringbench");
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     fs::create_dir_all(&parent)?;
-    let ringd = Program { name: "ringd", path: found.ringd.path, flags: vec![LARGE_QUOTA.to_owned()] };
-    let etcd = found.etcd.map(|etcd| Program { name: "etcd", path: etcd.path, flags: vec![LARGE_QUOTA.to_owned()] });
+    let flags = || [LARGE_QUOTA, KUBEADM_SNAPSHOTS].map(str::to_owned).to_vec();
+    let ringd = Program { name: "ringd", path: found.ringd.path, flags: flags() };
+    let etcd = found.etcd.map(|etcd| Program { name: "etcd", path: etcd.path, flags: flags() });
     let mut out = format!(
         "# Kubernetes nodes\n\n`ringbench kubernetes` simulates three kube-apiservers with {} pods on each node, for {} s per row. \
          All connections use mutual TLS. The load uses the same cores as the servers. Cores and memory are those of the first member.\n",

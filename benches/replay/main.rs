@@ -1,7 +1,7 @@
 //! Measures how fast `ringwal` reads a long log, and how much `ringwal` and searches in the key history slow down a
 //! server. Only the first run of a command may read the log from the disk, so its speed doesn't affect the median.
 //!
-//! `cargo bench --bench replay` takes about four minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
+//! `cargo bench --profile dist --bench replay` takes about four minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
 //! options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

@@ -3,7 +3,7 @@
 //! The servers run in turns. Each one is in a control group that limits its memory, including the parts of its files
 //! that the kernel caches.
 //!
-//! `cargo bench --bench small_memory` takes up to half an hour, prints Markdown for `RESULTS.md` and draws
+//! `cargo bench --profile dist --bench small_memory` takes up to half an hour, prints Markdown for `RESULTS.md` and draws
 //! `small_memory.svg`. `-- --quick` takes up to two minutes. `-- --help` lists the options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

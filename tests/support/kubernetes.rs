@@ -35,6 +35,10 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
+    pub fn is_installed() -> bool {
+        crate::programs::target_tmp_dir().join("clients/kubernetes/bin").exists()
+    }
+
     /// Starts a kube-apiserver and waits until it is ready.
     pub fn start(store_url: &str, flags: &[&str]) -> Self {
         let (port, files) = (free_port(), CertificateFiles::new());

@@ -15,6 +15,9 @@ use crate::{Server, free_port};
 pub const MEMBERS: usize = 3;
 /// A cluster without a leader after this time has failed.
 const START_LIMIT: Duration = Duration::from_secs(60);
+/// An idle process takes at most this processor time per second.
+const IDLE_CPU: Duration = Duration::from_millis(30);
+const IDLE_LIMIT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(20);
 
 /// A program, and the flags that only this program gets.
@@ -221,6 +224,20 @@ pub fn cpu_time(pid: u32) -> Result<Duration, Error> {
     let fields = stat.rsplit_once(')').ok_or("no process name")?.1.split_ascii_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+}
+
+/// Waits until the processes have ended their background work, such as a compaction of etcd.
+pub fn wait_until_idle(pids: &[u32]) -> Result<(), Error> {
+    let cpu = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration, Error>>();
+    let start = Instant::now();
+    while start.elapsed() < IDLE_LIMIT {
+        let before = cpu()?;
+        std::thread::sleep(Duration::from_secs(1));
+        if cpu()? - before <= IDLE_CPU * pids.len() as u32 {
+            return Ok(());
+        }
+    }
+    Err("a server doesn't become idle".into())
 }
 
 /// The number after `label` in a file of `/proc/PID`.

@@ -21,9 +21,15 @@ pub fn run(
     measure: impl FnOnce() -> Result<String, Error>,
 ) -> ExitCode {
     if !is_bench {
-        println!("{name}: nothing to do; it measures when run by `cargo bench --bench {name}`");
+        println!("{name}: nothing to do; it measures when run by `cargo bench --profile dist --bench {name}`");
         return ExitCode::SUCCESS;
     }
+    if !crate::ringd_program().ends_with("dist/ringd") && std::env::var_os("RINGD_BIN").is_none() {
+        eprintln!(
+            "{name}: the packages have a faster build; measure it with `cargo bench --profile dist --bench {name}`"
+        );
+    }
+
     let result = measure().and_then(|text| {
         print!("{text}");
         out.map_or(Ok(()), |path| Ok(std::fs::write(path, &text)?))

@@ -22,6 +22,8 @@ const START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// A flag for measurements with much data, because the default quota of etcd is only 2 GB.
 pub const LARGE_QUOTA: &str = "--quota-backend-bytes=64000000000";
+/// kubeadm sets this flag, whose default is ten times as high.
+pub const KUBEADM_SNAPSHOTS: &str = "--snapshot-count=10000";
 /// How often a starting server is polled. This limits the precision of `answered_after`.
 const POLL: Duration = Duration::from_millis(2);
 
@@ -55,6 +57,17 @@ fn flags_of(path: &Path) -> Vec<String> {
 }
 
 impl Program {
+    /// The program with kubeadm's flags and a large quota, on all cores.
+    #[must_use]
+    pub fn as_in_production(&self) -> Self {
+        let flags = self.flags.iter().map(String::as_str).filter(|flag| *flag != "--enable-v2");
+        Self {
+            flags: flags.chain([LARGE_QUOTA, KUBEADM_SNAPSHOTS]).map(str::to_owned).collect(),
+            core: None,
+            ..self.clone()
+        }
+    }
+
     fn command(&self) -> Command {
         let Some(group) = &self.control_group else { return Command::new(&self.path) };
         // The process joins the group before it becomes the server, because ringd reads its memory limit at the start.
