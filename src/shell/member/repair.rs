@@ -23,8 +23,9 @@ const RESTORED_POLL: Duration = Duration::from_millis(20);
 const CHECK_BYTES: usize = 1 << 20;
 /// Pause between these reads, which limits them to 1 MiB/s.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after [`check_blocks`] has read all files.
-const PASS_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after a pass over all values or blocks, for each read of that pass.
+const REST_PER_READ: Duration = Duration::from_secs(5);
+const REST_MAX: Duration = Duration::from_secs(600);
 /// Pause between reads of values while a snapshot file may be damaged.
 const URGENT_CHECK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -178,14 +179,24 @@ pub async fn serve_members(member: Rc<LocalMember>) {
     }
 }
 
+/// The pause after a pass with this many reads. Without it, an idle member would read the same few megabytes all the time.
+fn rest_after(reads: u32) -> Duration {
+    (REST_PER_READ * reads).min(REST_MAX)
+}
+
 /// Reads all values that aren't in memory repeatedly, so that damage is found while other members still have the values.
 pub async fn check_values(member: Rc<LocalMember>) {
     let (mut next, mut is_urgent) = (DiskPosition::default(), false);
+    let (mut reads, mut rests_until) = (0, clock::monotonic());
     loop {
         if !is_urgent && member.values.is_suspicious.take() {
             (next, is_urgent) = (DiskPosition::default(), true);
         }
         interval::next(if is_urgent { URGENT_CHECK_PAUSE } else { CHECK_PAUSE }).await;
+        if !is_urgent && clock::monotonic() < rests_until {
+            continue;
+        }
+
         let (kvs, after) = member.node.borrow().versions_on_disk(next, CHECK_BYTES);
         for (kv, whole) in kvs.iter().zip(member.values.read_neighbours(&kvs).await) {
             if whole.is_none() || member.node.borrow().is_damaged(kv) {
@@ -193,16 +204,24 @@ pub async fn check_values(member: Rc<LocalMember>) {
                 drop(read(&member, kv).await);
             }
         }
-        is_urgent &= after.is_some();
+
+        reads += u32::from(!kvs.is_empty());
+        if after.is_none() {
+            (is_urgent, rests_until) = (false, clock::monotonic() + rest_after(std::mem::take(&mut reads)));
+        }
         next = after.unwrap_or_default();
     }
 }
 
 /// Reads the blocks of the newest snapshot repeatedly, so that damage is found while the memory still has their content.
 pub async fn check_blocks(member: Rc<LocalMember>) {
+    let mut reads = 1;
     loop {
-        let is_in_pass = member.values.files.borrow().is_checking();
-        interval::next(if is_in_pass { CHECK_PAUSE } else { PASS_PAUSE }).await;
+        if !member.values.files.borrow().is_checking() {
+            Timer::new(rest_after(std::mem::take(&mut reads))).await;
+        }
+        interval::next(CHECK_PAUSE).await;
+        reads += 1;
 
         let check = member.values.files.borrow().next_check(CHECK_BYTES as u64);
         let result = glommio::executor().spawn_blocking(move || check.run()).await;
