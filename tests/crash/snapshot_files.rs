@@ -13,13 +13,15 @@ fn open_snapshots(server: &Server) -> Vec<String> {
     paths.map(|path| path.display().to_string()).filter(|path| path.contains(".snap")).collect()
 }
 
-/// Writes new keys with long values until the server has saved `snapshots` snapshots.
+/// Writes long values with both APIs until the server has saved `snapshots` snapshots. Each layer gets replaced values, which keep
+/// its file open after a restart. Current values return to the memory.
 fn write_until(instance: &Instance, server: &Server, snapshots: usize) {
-    let mut client = instance.connect();
-    let form = format!("value={}", "v".repeat(2000));
+    let (mut client, grpc) = (instance.connect(), instance.grpc());
+    let value = "v".repeat(2000);
     for number in 0.. {
-        assert_eq!(client.request("PUT", &format!("/v2/keys/{}-{number}", server.pid()), &form).status, 201);
-        if number % 10 == 0 && snapshot_indexes(&server.stderr()).count() >= snapshots {
+        assert_eq!(client.request("PUT", &format!("/v2/keys/{number}"), &format!("value={value}")).status, 201);
+        grpc.put("replaced", &value);
+        if number % 5 == 0 && snapshot_indexes(&server.stderr()).count() >= snapshots {
             return;
         }
     }
@@ -33,7 +35,7 @@ fn files_from_before_a_restart_are_closed_after_a_full_snapshot() {
     server.kill();
 
     let server = instance.start();
-    assert!(open_snapshots(&server).len() > 1, "the values stay in the layers");
+    assert!(open_snapshots(&server).len() > 1, "replaced values stay in the layers");
     let response = instance.connect().post_json("/v3/maintenance/defragment", "{}").unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
 
@@ -43,7 +45,7 @@ fn files_from_before_a_restart_are_closed_after_a_full_snapshot() {
     });
     let listing = instance.request("GET", "/v2/keys/", "").json();
     let nodes = listing["node"]["nodes"].as_array().unwrap();
-    assert!(nodes.len() >= 20 && nodes.iter().all(|node| node["value"] == "v".repeat(2000)));
+    assert!(nodes.len() >= 10 && nodes.iter().all(|node| node["value"] == "v".repeat(2000)));
 }
 
 #[test]

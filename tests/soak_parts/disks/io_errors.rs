@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use ringd_messages::v3::{HeadOnly, Method};
+use ringd_messages::v3::{HeadOnly, Method, RangeRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::range_request;
@@ -55,17 +55,19 @@ fn a_value_that_cannot_be_read_fails_only_its_own_reads() {
     let disk = TestDisk::new();
     let instance = Instance::at(&disk.mount.join("data"));
     let server = instance.start();
-    instance.grpc().put("long", &"v".repeat(100_000));
+    let revision = instance.grpc().put("long", &"v".repeat(100_000));
+    let replaced = RangeRequest { revision, ..range_request("long", "") };
+    instance.grpc().put("long", "");
     instance.grpc().put("short", "1");
     instance.grpc().call_empty::<HeadOnly>(Method::Defragment, &[]).expect("a snapshot");
     server.kill();
 
-    // After a start, long values are only in the snapshot.
+    // After a start, replaced long values are only in the snapshot.
     let server = instance.start();
     let client = instance.grpc();
     drop_cache(&instance.data_dir.join("member/snap"));
     lock(&disk.image).fails_reads = true;
-    let refusal = client.call(&range_request("long", "")).expect_err("the value is unreadable");
+    let refusal = client.call(&replaced).expect_err("the value is unreadable");
     assert!(refusal.code == "DATA_LOSS" && refusal.message.contains("\"long\""), "{refusal}");
     assert_eq!(client.range("short", "").kvs[0].value, b"1");
     server.wait_for_log(EIO);
@@ -73,7 +75,7 @@ fn a_value_that_cannot_be_read_fails_only_its_own_reads() {
     lock(&disk.image).fails_reads = false;
     server.kill();
     let _server = instance.start();
-    assert_eq!(instance.grpc().range("long", "").kvs[0].value.len(), 100_000);
+    assert_eq!(instance.grpc().call(&replaced).expect("the disk works").kvs[0].value.len(), 100_000);
 }
 
 #[test]
