@@ -230,6 +230,7 @@ const fn with_reserve(bytes: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use ringd_storage::ids::{Term, UnixNanos};
+    use ringd_storage::payload::v3::{DeleteRange, KeyRange};
 
     use super::*;
     use crate::state::priority::{COMPACTION_KEY, COMPACTION_VERSIONS_MAX};
@@ -295,6 +296,11 @@ mod tests {
             mvcc.apply(&put, context).unwrap().unwrap();
         }
         assert_eq!(MemoryNeed::of_v3(&put, &mvcc), MemoryNeed::Replaces);
+
+        let delete = Write::DeleteRange(DeleteRange { range: KeyRange::one(COMPACTION_KEY), prev_kv: false });
+        mvcc.apply(&delete, context).unwrap().unwrap();
+        assert_eq!(MemoryNeed::of_v3(&put, &mvcc), MemoryNeed::Adds, "a deletion frees no version");
+
         mvcc.apply(&Write::Compact { revision: 9 }, context).unwrap().unwrap();
         assert_eq!(MemoryNeed::of_v3(&put, &mvcc), MemoryNeed::Exempt);
     }

@@ -12,7 +12,7 @@ use crate::v3::Mvcc;
 pub(super) const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// Maximum number of versions of [`COMPACTION_KEY`] since the last compaction that are exempt from the quotas. kube-apiserver
 /// needs two.
-pub(super) const COMPACTION_VERSIONS_MAX: u64 = 64;
+pub(super) const COMPACTION_VERSIONS_MAX: usize = 64;
 /// The addresses of the kube-apiservers, which have leases of the v3 API.
 const APISERVERS_PREFIX: &[u8] = b"/registry/masterleases/";
 
@@ -85,11 +85,10 @@ impl Priority {
 
 /// Whether this is the put that kube-apiserver needs before it compacts.
 pub(super) fn precedes_compaction(put: &Put<'_>, mvcc: &Mvcc) -> bool {
-    let version_at = |revision| mvcc.get(put.key, revision).map_or(0, |kv| kv.parts().version);
     put.key == COMPACTION_KEY
         && put.value.len() < LONG_VALUE_BYTES
         && !put.ignore_value
-        && version_at(mvcc.revision()).abs_diff(version_at(mvcc.compacted())) < COMPACTION_VERSIONS_MAX
+        && mvcc.changes_of(put.key).nth(COMPACTION_VERSIONS_MAX - 1).is_none_or(|revision| revision <= mvcc.compacted())
 }
 
 /// The key for compactions doesn't depend on `--etcd-prefix`, but a new cluster lacks it for five minutes.

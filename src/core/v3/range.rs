@@ -14,6 +14,7 @@ use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
 use super::queues::{Lookup, SCANNED_KEYS_MIN, is_queue_query};
 use super::response::{Body, RangeResult, Rejection, Response};
+use super::versions::NONE;
 use crate::step::Step;
 
 /// A range request that is executed in slices.
@@ -122,6 +123,13 @@ impl Mvcc {
     pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         let position = self.index.find(&self.versions, key)?;
         self.versions.visible(self.index.head(position), revision).map(|version| &version.kv)
+    }
+
+    /// The revisions of the stored versions of a key, including its deletions. The newest one comes first.
+    pub(crate) fn changes_of(&self, key: &[u8]) -> impl Iterator<Item = Revision> {
+        let head = self.index.find(&self.versions, key).map(|position| self.index.head(position));
+        let older = |id: &u32| Some(self.versions[*id].older).filter(|older| *older != NONE);
+        std::iter::successors(head, older).map(|id| self.versions[id].revision)
     }
 
     /// Passes the slot of the newest version of each key in a range to `takes`, including deleted keys, until `takes` returns
