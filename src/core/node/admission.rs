@@ -4,10 +4,11 @@
 //! Invariants:
 //! 1. The possible growth by writes in progress counts, and writes that might exceed a quota are accepted one at a time. So the
 //!    clients of each member exceed a limit by at most one write.
-//! 2. No quota rejects a write that doesn't enlarge what the quota counts.
+//! 2. No quota rejects a write that enlarges nothing that the quota counts.
 //! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 
 use ringd_storage::io::medium::Medium;
 use ringd_storage::payload::v3::Write;
@@ -70,12 +71,31 @@ pub(super) struct WriteLimits {
     alarm: QuotaAlarm,
     /// One more than the number of the last proposal that might have exceeded a quota.
     might_not_fit: Cell<u64>,
+    /// One element for each of [`Quotas::prefixes`].
+    prefix_writes: RefCell<Vec<PrefixWrites>>,
+}
+
+/// The writes in progress that put keys below a prefix.
+#[derive(Clone, Default)]
+struct PrefixWrites {
+    /// The number of each proposal, and its [`WriteCheck::growth`].
+    proposals: VecDeque<(u64, u64)>,
+    /// The sum of the growth.
+    bytes: u64,
 }
 
 impl WriteLimits {
-    /// Updates the alarm after a turn.
+    /// Updates the alarm and the writes in progress after a turn.
     pub(super) fn update(&mut self, machine: &Machine) {
         self.alarm.update(machine.quota_bytes(), self.quotas.state_bytes, machine.alarms.disarm_count());
+
+        let proposals = &machine.proposals;
+        let is_settled = |(seq, _): &mut (u64, u64)| *seq < proposals.settled() || proposals.outstanding() == 0;
+        for writes in self.prefix_writes.get_mut() {
+            while let Some((_, bytes)) = writes.proposals.pop_front_if(is_settled) {
+                writes.bytes -= bytes;
+            }
+        }
     }
 }
 
@@ -90,6 +110,7 @@ enum Fit {
 impl Node {
     /// Without a call, there are no quotas.
     pub fn set_quotas(&mut self, quotas: Quotas) {
+        self.limits.prefix_writes = vec![PrefixWrites::default(); quotas.prefixes.len()].into();
         self.limits.quotas = quotas;
     }
 
@@ -126,13 +147,15 @@ impl Node {
         let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
         let check = WriteCheck { node: self, write, growth, cost };
         check.alarms()?;
+        let fit = check.prefixes()?;
+        check.may_proceed(fit)?;
 
-        match check.room().and_then(|()| verdict(log.admit(bytes, || check.change_on_disk()))) {
+        match check.room(fit).and_then(|()| verdict(log.admit(bytes, || check.change_on_disk()))) {
             // Compacted versions take room, but other clients that still read them must not make this write fail.
             Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota) if self.mvcc().urge_compaction() => {
                 Err(Obstacle::Later)
             }
-            verdict => verdict,
+            verdict => verdict.inspect(|()| check.add_to_prefixes()),
         }
     }
 
@@ -166,15 +189,23 @@ impl WriteCheck<'_> {
         }
     }
 
-    fn room(&self) -> Verdict {
+    /// Accepts writes that might not fit one at a time.
+    fn may_proceed(&self, fit: Fit) -> Verdict {
+        if fit == Fit::Certain || self.node.is_size_settled() {
+            return Ok(());
+        }
+
+        // Without a leader, the writes in progress don't complete.
+        Err(if self.node.expects_leader() { Obstacle::Later } else { Obstacle::Overload })
+    }
+
+    fn room(&self, in_prefixes: Fit) -> Verdict {
         let Self { node, cost, .. } = *self;
         verdict(node.admit_to_memory(|| self.memory_need()))?;
 
-        if self.quota()?.max(self.prefixes()?) == Fit::Uncertain {
-            if !node.is_size_settled() {
-                // Without a leader, the writes in progress don't complete.
-                return Err(if node.expects_leader() { Obstacle::Later } else { Obstacle::Overload });
-            }
+        let fit = self.quota()?.max(in_prefixes);
+        self.may_proceed(fit)?;
+        if fit == Fit::Uncertain {
             node.limits.might_not_fit.set(node.proposals_settled().1 + 1);
         }
 
@@ -185,7 +216,8 @@ impl WriteCheck<'_> {
     fn quota(&self) -> Result<Fit, Obstacle> {
         let node = self.node;
         let (used, quota) = (node.quota_bytes(), node.quotas().state_bytes);
-        if !node.is_over_quota() && self.fit(used, quota) == Fit::Certain || self.change() != SizeChange::Grows {
+        let added = node.write_bytes_outstanding() + self.cost;
+        if !node.is_over_quota() && self.fit(used, added, quota) == Fit::Certain || self.change() != SizeChange::Grows {
             return Ok(Fit::Certain);
         }
         if node.store().counts_removed() {
@@ -200,7 +232,7 @@ impl WriteCheck<'_> {
         if priority == Priority::Ordinary || used > limit {
             Err(Obstacle::OverQuota)
         } else {
-            Ok(self.fit(used, limit))
+            Ok(self.fit(used, added, limit))
         }
     }
 
@@ -209,27 +241,48 @@ impl WriteCheck<'_> {
         let (mvcc, mut fit) = (self.node.mvcc(), Fit::Certain);
 
         for (position, quota) in self.node.quotas().prefixes.iter().enumerate() {
-            let growth = mvcc.prefix_growth(quota.prefix.as_bytes(), write);
-            if growth == 0 {
-                continue;
-            }
-
-            // Most updates don't enlarge a prefix, and need no reserve. The mark for a deletion does.
+            let Some(growth) = mvcc.prefix_growth(quota.prefix.as_bytes(), write) else { continue };
             let used = mvcc.prefix_bytes(quota.prefix.as_bytes());
-            let priority = if used + growth > quota.bytes { self.priority() } else { Priority::Ordinary };
-            let limit = if priority > Priority::Update { priority.limit(quota.bytes) } else { quota.bytes };
+            let limit = if used + growth > quota.bytes { self.prefix_limit(quota.bytes, growth) } else { quota.bytes };
             if used + growth > limit {
                 return Err(Obstacle::PrefixFull(position));
             }
-            fit = fit.max(self.fit(used, limit));
+
+            let added = self.node.limits.prefix_writes.borrow()[position].bytes + self.growth;
+            fit = fit.max(self.fit(used, added, limit));
         }
         Ok(fit)
     }
 
-    /// The other members may accept writes of the same size at the same time.
-    fn fit(&self, used: u64, limit: u64) -> Fit {
+    /// The size up to which a full prefix accepts the write.
+    fn prefix_limit(&self, quota_bytes: u64, growth: u64) -> u64 {
+        match self.priority() {
+            // Most updates don't enlarge a prefix, and need no reserve. The mark for a deletion does.
+            priority if priority > Priority::Update => priority.limit(quota_bytes),
+            // The consumers of a full queue must be able to rename keys. That needs a limit, because transactions at several members
+            // may delete the same key.
+            _ if growth == 0 => Priority::Update.limit(quota_bytes),
+            _ => quota_bytes,
+        }
+    }
+
+    /// Records an admitted write. Its whole size counts, because earlier writes in progress may delete the values that it replaces.
+    fn add_to_prefixes(&self) {
+        let ClientWrite::V3(write) = self.write else { return };
+        let limits = &self.node.limits;
+
+        for (quota, writes) in limits.quotas.prefixes.iter().zip(limits.prefix_writes.borrow_mut().iter_mut()) {
+            if v3::has_put(write, |put| put.key.starts_with(quota.prefix.as_bytes())) {
+                writes.proposals.push_back((self.node.proposals_settled().1, self.growth));
+                writes.bytes += self.growth;
+            }
+        }
+    }
+
+    /// `added` is the size of this write and of those in progress. The other members may accept as much at the same time.
+    fn fit(&self, used: u64, added: u64, limit: u64) -> Fit {
         let members = self.node.members().len().max(1) as u64;
-        let expected = members.saturating_mul(self.node.write_bytes_outstanding() + self.cost).saturating_add(used);
+        let expected = members.saturating_mul(added).saturating_add(used);
         if expected <= limit { Fit::Certain } else { Fit::Uncertain }
     }
 

@@ -28,6 +28,7 @@ use crate::v2::auth::{V2Auth, V2AuthRejection, V2AuthResponse};
 use crate::v2::{Loader, StoreOptions};
 use ringd_storage::log::record::{Entry, Record};
 
+mod admission;
 mod failover;
 mod leadership;
 mod members;

@@ -93,7 +93,7 @@ pub use load::MvccLoader;
 pub(crate) use lost_value::{WithoutValue, orders_by_value};
 pub use needed::NeededValues;
 pub use pinned::{PinnedRange, PinnedReader};
-pub(crate) use prefixes::prefix_end;
+pub(crate) use prefixes::{has_put, prefix_end};
 pub use range::RangeReader;
 pub use response::{Body, RangeResult, Rejection, Response};
 pub use txn::TxnReader;

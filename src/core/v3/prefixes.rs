@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringd_storage::payload::v3::{KeyRange, Op, Put, Write};
+use ringd_storage::payload::v3::{KeyRange, Op, Put, Txn, Write};
 use ringd_values::objects::ObjectKey;
 
 use super::{KeyValue, Mvcc};
@@ -26,6 +26,23 @@ fn group_of(key: &[u8]) -> &[u8] {
         None => (1..key.len()).find(|&at| key[at] == b'/'),
     };
     slash.map_or(key, |at| &key[..=at])
+}
+
+/// Whether any branch of a write has a put that `matches`.
+pub(crate) fn has_put(write: &Write<'_>, matches: impl Fn(&Put<'_>) -> bool) -> bool {
+    fn in_txn(txn: &Txn<'_>, matches: &impl Fn(&Put<'_>) -> bool) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match op {
+            Op::Put(put) => matches(put),
+            Op::Txn(nested) => in_txn(nested, matches),
+            Op::Range(_) | Op::DeleteRange(_) => false,
+        })
+    }
+
+    match write {
+        Write::Put(put) => matches(put),
+        Write::Txn(txn) => in_txn(txn, &matches),
+        _ => false,
+    }
 }
 
 impl Mvcc {
@@ -52,15 +69,20 @@ impl Mvcc {
         counts.into_iter().max_by_key(|(_, count)| *count).map(|(prefix, _)| prefix)
     }
 
-    /// What a write would add to [`Mvcc::prefix_bytes`] at most. Of a transaction, the branch that adds more counts.
-    pub(crate) fn prefix_growth(&self, prefix: &[u8], write: &Write<'_>) -> u64 {
+    /// What a write would add to [`Mvcc::prefix_bytes`] at most. Of a transaction, the branch that adds more counts. `None` if no key
+    /// grows, and zero if other keys make room.
+    pub(crate) fn prefix_growth(&self, prefix: &[u8], write: &Write<'_>) -> Option<u64> {
+        if !has_put(write, |put| self.change_by_put(prefix, put) > 0) {
+            return None;
+        }
+
         let of_branch = |ops| self.change_by_puts(prefix, ops) - self.deleted_bytes(prefix, ops);
         let change = match write {
             Write::Put(put) => self.change_by_put(prefix, put),
             Write::Txn(txn) => of_branch(&txn.success).max(of_branch(&txn.failure)),
             _ => 0,
         };
-        change.try_into().unwrap_or(0)
+        Some(change.try_into().unwrap_or(0))
     }
 
     /// What the operations free at least. Ranges and nested transactions don't count, because they may delete the same keys.
