@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringd_messages::v3::{Method, RangeRequest, RangeResponse, StatusResponse};
-use ringd_testkit::bench::cluster::MEMBERS;
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
+use ringd_testkit::bench::cluster::{MEMBERS, tls_flags};
 use ringd_testkit::bench::control_group::ControlGroup;
+use ringd_testkit::bench::servers::KUBEADM_SNAPSHOTS;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::TestDisk;
 use ringd_testkit::v3::{FailoverClient, range_request};
@@ -23,13 +25,15 @@ pub struct Cloud {
     pub links: Links,
     pub disks: [TestDisk; MEMBERS],
     limit: Option<ControlGroup>,
+    _certificates: CertificateFiles,
 }
 
 impl Cloud {
     pub fn start(program: &Path, round_trip: Duration) -> Self {
         let disks = [(); MEMBERS].map(|()| TestDisk::with_speed(DISK_BYTES, DISK_SPEED));
-        let mut cluster = Cluster::new(MEMBERS, &[]).with_elections().with_network();
+        let mut cluster = Cluster::new(MEMBERS, &[KUBEADM_SNAPSHOTS]).with_elections().with_network();
         let links = Links::new(&cluster.net, round_trip);
+        let certificates = secure_peers(&mut cluster);
 
         let initial = cluster.initial(&cluster.all());
         for (member, disk) in disks.iter().enumerate() {
@@ -38,7 +42,7 @@ impl Cloud {
             cluster.spawn(member, &initial, &[]);
         }
 
-        let cloud = Self { cluster, links, disks, limit: None };
+        let cloud = Self { cluster, links, disks, limit: None, _certificates: certificates };
         (0..MEMBERS).for_each(|member| cloud.wait_until_served(member));
         std::thread::sleep(SETTLING_TIME);
         cloud
@@ -72,4 +76,20 @@ impl Cloud {
         let status: StatusResponse = self.cluster.grpc(member).call_empty(Method::Status, &[]).expect("a status");
         status.raft_term
     }
+}
+
+/// Sets up mutual TLS between the members, as kubeadm does. Each new connection then needs a handshake.
+fn secure_peers(cluster: &mut Cluster) -> CertificateFiles {
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().ip().to_string()).collect();
+    let hosts: Vec<&str> = addresses.iter().map(String::as_str).collect();
+    let certificates = CertificateFiles::new();
+    certificates
+        .authority
+        .issue(&certificates.path("good"), &CertificateOptions { hosts: &hosts, ..Default::default() });
+
+    cluster.flags.extend(tls_flags(&certificates, "peer-"));
+    for node in &mut cluster.nodes {
+        node.peer_url = node.peer_url.replace("http:", "https:");
+    }
+    certificates
 }

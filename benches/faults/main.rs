@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
+mod chart;
 mod cloud;
 mod history;
 mod load;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use ringd_testkit::bench::plot::Plot;
 use ringd_testkit::bench::servers::Programs;
 use ringd_testkit::bench::table::{Goal, Table, number};
 use ringd_testkit::bench::{self, Error};
@@ -50,6 +52,9 @@ struct Options {
     /// Also write the result to this file
     #[arg(long)]
     out: Option<PathBuf>,
+    /// Draw the rows leader-killed and leader-throttled into this SVG file
+    #[arg(long)]
+    plot: Option<PathBuf>,
     /// Set by cargo
     #[arg(long, hide = true)]
     bench: bool,
@@ -70,7 +75,9 @@ fn report(options: &Options) -> Result<String, Error> {
     let etcd = etcd.filter(|_| !options.no_etcd);
 
     let mut table = Table::new(&COLUMNS);
+    let mut plots = Vec::new();
     for row in ROWS.iter().filter(|row| options.only.is_empty() || options.only.iter().any(|only| only == row.name)) {
+        let mut lines = Vec::new();
         for (server, program, goal) in [("ringd", Some(&ringd), row.pause_ms), ("etcd", etcd.as_ref(), Goal::None)] {
             let Some(program) = program else { continue };
             // The members run in another directory.
@@ -79,7 +86,13 @@ fn report(options: &Options) -> Result<String, Error> {
             let cells = [vec![row.name.to_owned(), server.to_owned()], figures(&outcome, goal)].concat();
             eprintln!("faults: {}", cells.join(" | "));
             table.row(cells);
+            lines.push(chart::line(server, &outcome));
         }
+        plots.extend(row.title.map(|title| Plot { title, is_log: true, lines }));
+    }
+
+    if let Some(file) = &options.plot {
+        std::fs::write(file, chart::svg(&plots))?;
     }
     Ok(format!("# Faults\n\n{note}{}", table.markdown()))
 }

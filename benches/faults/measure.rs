@@ -19,11 +19,13 @@ use crate::load::{Client, grant_leases};
 use crate::rows::Row;
 
 /// The load runs for this time before each fault.
-const LEAD_TIME: Duration = Duration::from_secs(1);
+pub const LEAD_TIME: Duration = Duration::from_secs(1);
 /// The time in which a cluster should have dealt with a slow member.
 const REACTION_TIME: Duration = Duration::from_secs(5);
 
 pub struct Outcome {
+    /// The time of the first request.
+    pub begun: Instant,
     /// [`REACTION_TIME`] after the first fault.
     pub settled: Instant,
     pub histories: Vec<History>,
@@ -54,7 +56,7 @@ pub fn run(row: &Row, program: &Path) -> Result<Outcome, Error> {
     let missing_writes = missing_writes(&cloud, others(victim), &histories);
     let lost_leases = lost_leases(&histories, &leases.concat(), granted);
     let begun = histories[0].measured().map(|request| request.planned).min().expect("a request");
-    Ok(Outcome { settled: begun + LEAD_TIME + REACTION_TIME, histories, lost_leases, elections, missing_writes })
+    Ok(Outcome { begun, settled: begun + LEAD_TIME + REACTION_TIME, histories, lost_leases, elections, missing_writes })
 }
 
 /// Causes the fault once, while each of the other members has a client.

@@ -23,6 +23,8 @@ pub struct Row {
     pub value_bytes: usize,
     /// ringd's goal for the longest pause.
     pub pause_ms: Goal,
+    /// The title of its plot, if the chart shows this row.
+    pub title: Option<&'static str>,
 }
 
 const HEALTHY: Row = Row {
@@ -34,13 +36,20 @@ const HEALTHY: Row = Row {
     round_trip: Duration::from_millis(1),
     value_bytes: 1 << 10,
     pause_ms: Goal::None,
+    title: None,
 };
 /// Writes 2.3 MB per second.
 const BUSY: Row = Row { name: "healthy-busy", value_bytes: 6000, duration: Duration::from_secs(20), ..HEALTHY };
 
 pub const ROWS: &[Row] = &[
     HEALTHY,
-    Row { name: "leader-killed", fault: kill, pause_ms: Goal::AtMost(300.0), ..HEALTHY },
+    Row {
+        name: "leader-killed",
+        fault: kill,
+        pause_ms: Goal::AtMost(300.0),
+        title: Some("The leader is killed: slowest write, ms"),
+        ..HEALTHY
+    },
     Row {
         name: "leader-paused",
         fault: |cloud, member| cloud.cluster.signal(member, Signal::STOP.as_raw()),
@@ -69,7 +78,12 @@ pub const ROWS: &[Row] = &[
         ..HEALTHY
     },
     Row { name: "follower-killed", fault: kill, hits_leader: false, ..HEALTHY },
-    Row { name: "leader-throttled", fault: |cloud, member| cloud.limit_processor(member, 5), ..HEALTHY },
+    Row {
+        name: "leader-throttled",
+        fault: |cloud, member| cloud.limit_processor(member, 5),
+        title: Some("The leader gets 5 % of a core: slowest write, ms"),
+        ..HEALTHY
+    },
     Row {
         name: "leader-far",
         fault: |cloud, member| cloud.links.slow_down(member, LinkFault::RoundTrip(Duration::from_millis(200))),

@@ -65,7 +65,7 @@ pub fn request(
 }
 
 /// The flags for mutual TLS. `side` is empty for clients, and `peer-` for members.
-fn tls_flags(certificates: &CertificateFiles, side: &str) -> [String; 4] {
+pub fn tls_flags(certificates: &CertificateFiles, side: &str) -> [String; 4] {
     [
         format!("--{side}cert-file={}", certificates.text("good.crt")),
         format!("--{side}key-file={}", certificates.text("good.key")),
