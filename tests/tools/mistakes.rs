@@ -128,6 +128,31 @@ fn members_with_different_snapshots_are_told_to_restore_the_same() {
 }
 
 #[test]
+fn members_with_different_bumps_are_told_the_flag() {
+    let shell = Shell::new();
+    save_snapshot(&shell, &started(1), "saved");
+    let mut cluster = Cluster::new(3, &[]).with_elections();
+    let initial = cluster.initial(&ALL);
+    for (node, bump) in cluster.nodes.iter().zip([1000, 1000, 2000]) {
+        let flags = format!(
+            "--name {} --initial-cluster {initial} --initial-advertise-peer-urls {} --bump-revision {bump} --mark-compacted",
+            node.name, node.peer_url
+        );
+        restore(&shell, "saved", &node.data_dir, &flags);
+    }
+
+    // The working majority and the odd member give different advice.
+    (0..2).for_each(|member| cluster.spawn(member, &initial, &[]));
+    put(&cluster, 0, "new");
+    cluster.spawn(2, &initial, &[]);
+
+    for member in [0, 2] {
+        let warning = cluster.wait_for_log(member, "cluster ID mismatch");
+        assert!(warning.contains("--bump-revision"), "{warning}");
+    }
+}
+
+#[test]
 fn a_new_cluster_is_not_forced_beside_a_running_quorum() {
     let mut cluster = started(3);
     cluster.stop(0);

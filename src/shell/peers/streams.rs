@@ -173,11 +173,11 @@ pub fn log_foreign_member(streams: &PeerStreams, member: MemberId, theirs: Clust
     let advice = if node.standing(member).past_bootstrap {
         "it was started as a member of another cluster, or restored from another snapshot or backup. If it was added to this \
          cluster, move its data directory aside, and start it with --initial-cluster-state existing. If it was restored, \
-         restore it from the same snapshot as this member"
+         restore it from the same snapshot and with the same --bump-revision as this member"
     } else if node.mvcc().revision().get() > 1 {
         "this member was restored from a snapshot, and the peer was not restored from the same file with the same \
-         --initial-cluster and --initial-cluster-token. Choose one snapshot (`ringctl snapshot status` prints the revision), \
-         move the data directories of the members that differ aside, and restore that file on them"
+         --initial-cluster, --initial-cluster-token and --bump-revision. Choose one snapshot (`ringctl snapshot status` prints \
+         the revision), move the data directories of the members that differ aside, and restore that file on them"
     } else {
         "this member has founded a cluster of its own, which has no keys yet. If it was added to the cluster of the peer, \
          stop it, move its data directory aside, and start it with --initial-cluster-state existing. If both should found a \
