@@ -13,6 +13,8 @@ use crate::tools::common::read;
 const NOT_RUN: &[(&str, usize)] = &[
     ("builds ringd from a repository", 1),
     ("installs packages", 1),
+    ("needs Docker; tests/package/container.py runs the image", 4),
+    ("needs Kubernetes; tests/package/kubernetes.sh runs the pods", 3),
     ("needs S3; tests/soak_parts/s3.rs runs it", 2),
     ("needs systemd", 1),
     ("needs systemd; tests/package/runbook.py runs it", 5),

@@ -113,7 +113,7 @@ expect "600" inside stat -c %a /etc/ringd/ringd.conf
 packed=$(inside sh -c 'dpkg-deb -c /tmp/packages/ringd_*.deb')
 for file in /usr/bin/{ringd,ringctl,ringwal,ringbench} /etc/ringd/ringd.conf /usr/share/man/man1/ring{d,ctl,wal,bench}.1.gz \
     /usr/share/ringd/monitoring/{alerts.yml,dashboard.json} \
-    /usr/share/bash-completion/completions/ring{d,ctl} /usr/share/doc/ringd/{copyright,README.md,tools/manual/src/operating.md} ringd.service; do
+    /usr/share/bash-completion/completions/ring{d,ctl} /usr/share/doc/ringd/{copyright,README.md,html/index.html,tools/manual/src/operating.md} ringd.service; do
     grep -q "$file\$" <<<"$packed" || fail "there is no $file: $packed"
 done
 ! grep -q ringsim <<<"$packed" || fail "the package contains the simulator"
@@ -169,7 +169,7 @@ expect "600" inside stat -c %a /etc/ringd/ringd.conf
 packed=$(run_rpm -ql ringd)
 for file in /usr/bin/{ringd,ringctl,ringwal,ringbench} /etc/ringd/ringd.conf /usr/share/man/man1/ring{d,ctl,wal,bench}.1.gz \
     /usr/share/ringd/monitoring/{alerts.yml,dashboard.json} \
-    /usr/share/bash-completion/completions/ring{d,ctl} /usr/share/doc/ringd/{LICENSE,README.md,tools/manual/src/operating.md} \
+    /usr/share/bash-completion/completions/ring{d,ctl} /usr/share/doc/ringd/{LICENSE,README.md,html/index.html,tools/manual/src/operating.md} \
     /usr/lib/systemd/system/ringd.service /usr/lib/{sysusers,tmpfiles}.d/ringd.conf; do
     grep -qx "$file" <<<"$packed" || fail "there is no $file: $packed"
 done

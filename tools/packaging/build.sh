@@ -2,6 +2,7 @@
 # Builds the programs, and packs them as .deb and .rpm files in TARGET/packages (TARGET: Cargo's target directory).
 # `build.sh image` only builds the program for container images, and `build.sh programs` only builds all five programs.
 # Needs dpkg-deb and rpmbuild (Debian: the packages dpkg and rpm). If one is missing, its package is left out.
+# The manual needs mdBook 0.5 and Python 3.
 # PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release reuses what `cargo build --release`
 # has built, and dev the libraries that `cargo test` has built.
 # PACKAGE_ARCH (x86_64 or aarch64) builds for this processor and glibc 2.28 with cargo-zigbuild, as release.sh does. Without it,
@@ -40,6 +41,11 @@ if [ "${1:-}" = image ]; then
 fi
 build+=(--bin ringd --bin ringctl --bin ringwal --bin ringbench)
 if [ "${1:-}" = programs ]; then exec "${build[@]}" --bin ringd-in-one; fi
+if ! command -v mdbook >/dev/null; then
+    echo "build.sh: there is no mdbook, which builds the manual: cargo install --locked mdbook@0.5.2" >&2
+    exit 1
+fi
+mdbook build tools/manual --dest-dir "$target/manual"
 "${build[@]}"
 
 # `put DIRECTORY FILE...` copies the files to DIRECTORY in the package, with the permissions in $mode [default: 644].
@@ -49,7 +55,7 @@ put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
 # link.
 documents() {
     find README.md CHANGELOG.md LICENSE ARCHITECTURE.md CONTRIBUTING.md SECURITY.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
-        tools/manual/{book.toml,src} tools/packaging/container/{README.md,compose.yaml} tools/packaging/{kubernetes,monitoring} \
+        tools/manual/src tools/packaging/container/{README.md,compose.yaml} tools/packaging/{kubernetes,monitoring} \
         tests/{README.md,conformance/README.md,sim/README.md,operation/etcd_metrics.txt,recipes} -type f
 }
 
@@ -83,6 +89,8 @@ documents | while read -r file; do
     if [ -x "$file" ]; then mode=755; else mode=644; fi
     mode=$mode put "usr/share/doc/ringd/$(dirname "$file")" "$file"
 done
+python3 tools/manual/preprocess.py strip "$files"/usr/share/doc/ringd/{README.md,tools/manual/src/*.md}
+cp -r --no-preserve=mode "$target/manual" "$files/usr/share/doc/ringd/html"
 
 version=$(cargo pkgid --package ringd | sed 's/.*[#@]//')
 glibc=$(readelf --version-info "$files"/usr/bin/* | sed -n 's/.*Name: GLIBC_\([0-9.]*\) .*/\1/p' | sort --version-sort | tail -n 1)

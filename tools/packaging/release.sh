@@ -17,13 +17,14 @@ check_tools() {
     local pair arch programs=() packages=()
     command -v cargo >/dev/null || fail "there is no cargo: install Rust with rustup"
     command -v cargo-zigbuild >/dev/null || fail "there is no cargo-zigbuild: pip install -r tests/clients/requirements-zig.txt"
+    command -v mdbook >/dev/null || fail "there is no mdbook: cargo install --locked mdbook@0.5.2"
     for arch in "${processors[@]}"; do
         [ -d "$("${RUSTC:-rustc}" --print target-libdir --target "$arch-unknown-linux-gnu")" ] ||
             fail "Rust has no standard library for $arch: rustup target add $arch-unknown-linux-gnu"
     done
 
     for pair in readelf:binutils x86_64-linux-gnu-strip:binutils-x86-64-linux-gnu aarch64-linux-gnu-strip:binutils-aarch64-linux-gnu \
-        dpkg-deb:dpkg rpmbuild:rpm buildah:buildah mmdebstrap:mmdebstrap tar:tar gzip:gzip sha256sum:coreutils; do
+        dpkg-deb:dpkg rpmbuild:rpm buildah:buildah mmdebstrap:mmdebstrap tar:tar gzip:gzip sha256sum:coreutils python3:python3; do
         if ! command -v "${pair%:*}" >/dev/null; then
             programs+=("${pair%:*}")
             packages+=("${pair#*:}")

@@ -1,6 +1,6 @@
 # The image that tools/packaging/container/build.sh builds.
 image: ringd:0.4.0
-# Number of members: 1, 3 or 5 at the first start. The README says how to add members later.
+# Number of members: 1, 3 or 5 at the first start. The manual says how to add members later.
 replicas: 3
 # Size and class of each member's volume. The default class of the cluster is used if storageClass is empty.
 storage: 10Gi
@@ -19,5 +19,5 @@ peerSecret: auto
 networkPolicy: true
 # Name of a PersistentVolumeClaim with the file snapshot.db, with whose data a new cluster starts.
 restoreClaim: ""
-# The seccomp profile. Members are faster with io_uring, which needs another profile. See the README.
+# The seccomp profile. Members are faster with io_uring, which needs another profile. See the manual.
 seccompProfile: {type: RuntimeDefault}

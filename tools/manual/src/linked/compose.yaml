@@ -1,0 +1,1 @@
+../../../packaging/container/compose.yaml

@@ -1,0 +1,1 @@
+../../../packaging/kubernetes/chart/values.yaml
