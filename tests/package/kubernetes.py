@@ -15,7 +15,6 @@ import threading
 import time
 from pathlib import Path
 
-import grpc
 import kubernetes_validate
 import yaml
 from containers import Engine, Image, in_namespaces, run, wait_for
@@ -71,17 +70,6 @@ def check_files(chart):
 def objects(text):
     """The objects of a manifest by kind and name."""
     return {(found["kind"], found["metadata"]["name"]): found for found in yaml.safe_load_all(text)}
-
-
-def is_serving(address, port, limit):
-    """Whether the gRPC health check of Kubernetes succeeds."""
-    with grpc.insecure_channel(f"{address}:{port}") as channel:
-        check = channel.unary_unary("/grpc.health.v1.Health/Check")
-        try:
-            # The first field of the response is the status, and 1 is SERVING.
-            return check(b"", timeout=limit) == b"\x08\x01"
-        except grpc.RpcError:
-            return False
 
 
 class StatefulSet:
@@ -144,8 +132,6 @@ class StatefulSet:
     def passes(self, ordinal, which):
         """Whether a pod passes a probe of the manifest."""
         probe = self.container[which]
-        if "grpc" in probe:
-            return is_serving(self.pods[ordinal].address, probe["grpc"]["port"], probe.get("timeoutSeconds", 1))
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
         request = probe["httpGet"]
         return self.pods[ordinal].responds(request["path"], ports[request["port"]], probe.get("timeoutSeconds", 1))
@@ -320,6 +306,8 @@ def main(scratch, archive, chart=CHART):
         stranger.start(2)
         wait_for("a rejection", lambda: "--ringd-peer-secret-file" in cluster.pods[0].log_text())
         assert not stranger.passes(2, "readinessProbe")
+        for probe in ["startupProbe", "livenessProbe"]:
+            wait_for(f"a member that waits for its cluster to pass the {probe}", lambda: stranger.passes(2, probe))
         stranger.kill([2])
         cluster.start(2)
         cluster.wait_until_ready([2])

@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-versions=(kubernetes-validate==1.37.0 grpcio==1.86.1)
+versions=(kubernetes-validate==1.37.0)
 limit_seconds=300
 into=$(mkdir -p "${CARGO_TARGET_DIR:-target}/tmp" && cd "${CARGO_TARGET_DIR:-target}/tmp" && pwd)/kubernetes
 

@@ -118,11 +118,11 @@ spec:
             - {name: peer, containerPort: 2380}
           # The start takes longer with more data.
           startupProbe:
-            grpc: {port: 2379}
+            httpGet: {path: /livez, port: client}
             periodSeconds: 5
             failureThreshold: 720
           livenessProbe:
-            grpc: {port: 2379}
+            httpGet: {path: /livez, port: client}
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
