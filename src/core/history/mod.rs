@@ -3,6 +3,16 @@
 //! [`replay`] reads the states of a member from its snapshots and its log. The other modules describe the changes, and
 //! select those that a user asks for.
 //!
+//! | module | content |
+//! |---|---|
+//! | `notes`, `index` | the keys that each applied entry has changed, in blocks with Bloom filters. Values stay in the log |
+//! | `search` | pages of changes, the feed, and deletions that belong together |
+//! | `undo` | the plan of a restore, which a member makes from its history, and `ringctl` from an archive |
+//! | `kept` | the changes that remain after an erasure |
+//!
+//! Behind damage, and before etcd's last compaction, the state before an entry is unknown. Such an entry counts as a *request*,
+//! whose values carry a mark into every output and plan, until a snapshot or etcd's database provides a state again.
+//!
 //! It may use `raft`, `cluster`, `state`, `v2`, `v3` and `etcd`.
 
 #[doc(hidden)]

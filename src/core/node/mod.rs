@@ -5,6 +5,15 @@
 //! leases or the trial. Each part is a type in a file of its own, and makes its decisions itself. It gets the log and the state
 //! as [`Shared`], and other parts as arguments. `turn.rs` connects the node with the disk.
 //!
+//! | part | decides |
+//! |---|---|
+//! | `admission`, `memory` | whether a write fits the quotas, the memory and the log, and when the state has outgrown this member |
+//! | `availability`, `health` | when a lagging member refuses requests, and how much later leases expire under a slow leader |
+//! | `start`, `log_reads` | when the member serves clients, and which entries are read from the WAL |
+//! | `values`, `comparison` | what happens if an entry needs a lost value, or if the state differs from the majority |
+//! | `erasure` | when the key history is erased |
+//! | `trial`, `etcd_check`, `takeover` | handovers to etcd, the evidence for a checkpoint, and the end of the trial |
+//!
 //! It may use `raft`, `cluster`, `state`, `v2`, `v3`, `disk`, `history` and `etcd`.
 //!
 //! Invariants:

@@ -1,5 +1,13 @@
 //! Prepares the start: determines the role of the process and its cluster, opens the data directory, and recovers the
 //! node.
+//!
+//! | module | content |
+//! |---|---|
+//! | `open`, `load` | the data directory and its recovery |
+//! | `bootstrap`, `discovery`, `peer_urls` | the first start, and which peer URLs are equal |
+//! | `rejoin`, `unusable` | the start without a usable log. A running member marks its log and restarts, so only the start repairs |
+//! | `restore`, `archived_log` | `--ringd-restore-from` |
+//! | `etcd` | the start on etcd's files |
 
 mod archive_choice;
 mod archived_log;

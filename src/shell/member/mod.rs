@@ -1,6 +1,14 @@
 //! The member that runs in this process: its node, log and snapshots.
 //!
 //! In a turn (`driver.rs`), the node processes the input that has arrived since the last turn.
+//!
+//! | module | content |
+//! |---|---|
+//! | `log`, `sync` | the threads of the log, and the write and sync of each batch |
+//! | `snapshot`, `install`, `place` | writing and loading snapshots, and moving values to their files |
+//! | `values`, `repair` | reading values from the disk, the scrub, and requests for damaged values |
+//! | `index`, `erasure`, `archive` | the files of the key history and of the archive |
+//! | `etcd` | etcd's WAL and checkpoints in a trial |
 
 pub mod archive;
 pub mod client_outbox;

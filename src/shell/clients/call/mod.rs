@@ -1,4 +1,11 @@
 //! The calls of a connection: their states, their results, and their responses.
+//!
+//! | module | content |
+//! |---|---|
+//! | `session`, `calls` | which call runs next, and what a service can wait for |
+//! | `long` | calls with several steps, such as a lock or a download |
+//! | `values` | values on disk, for which a call waits while others are served |
+//! | `deliver` | the results of a turn, which go to their connections |
 
 pub(crate) mod calls;
 pub mod deliver;

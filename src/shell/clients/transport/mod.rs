@@ -2,6 +2,8 @@
 //!
 //! A transport processes the input of a connection without waiting. `engine.rs` reads, sends, and calls the transport
 //! again.
+//!
+//! `http1` and `http2` have the two protocols, and `json` has the JSON gateway of the v3 API.
 
 use crate::core::cluster::presence::Presence;
 use crate::wire::peer_handshake::Handshake;
