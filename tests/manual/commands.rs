@@ -197,7 +197,8 @@ fn without_numbers(text: &str) -> String {
 
 /// The commands with which the first page of the manual sets up a shell.
 fn shell_setup() -> String {
-    let (steps, _) = parse_page(&read(&Path::new(ROOT).join("tools/manual/src/README.md")));
+    let (mut steps, _) = parse_page(&read(&Path::new(ROOT).join("tools/manual/src/README.md")));
+    steps.retain(|step| *step != PageStep::Section);
     let [PageStep::Run { commands, .. }] = &steps[..] else { panic!("one block of commands: {steps:?}") };
     commands.clone()
 }
@@ -271,5 +272,5 @@ macro_rules! tests_of_pages {
 
 tests_of_pages! {
     archive backups checklist clusters compaction configuration etcd_files etcd history_reference history kubernetes learners migrate
-    monitoring operating programs proxies quorum recipes restore secure_cluster tls undo upgrade
+    monitoring operating programs proxies quorum recipes restore secure_cluster tls troubleshooting undo upgrade
 }

@@ -1,5 +1,5 @@
 //! Checks rules that Cargo and Clippy don't know: which modules of a crate may use each other, where `unsafe` is permitted, how
-//! programs print, whether the files that the documentation names exist, and whether its ratios are correct.
+//! programs print, whether the files and errors that the documentation names exist, and whether its ratios are correct.
 //!
 //! A small lexer removes comments and literals, and expands `use` trees. The tables below define the rules.
 //! `violations_are_reported` has examples.
@@ -540,6 +540,24 @@ fn documented_tests_exist() {
         }
     }
     assert!(tests > 100, "{tests}");
+}
+
+/// Operators search for the texts in the headings, so a changed message must change its heading.
+#[test]
+fn documented_errors_exist() {
+    let is_program = |file: &String| !is_test(file) && !file.starts_with("tests/") && !file.starts_with("benches/");
+    let sources =
+        rust_files().into_iter().filter(is_program).map(|file| fs::read_to_string(root().join(file)).unwrap());
+    let sources: String = sources.collect();
+    let code: String = sources.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+
+    let page = fs::read_to_string(root().join("tools/manual/src/troubleshooting.md")).unwrap();
+    let headings = page.lines().filter(|line| line.starts_with("### "));
+    let mut texts: Vec<&str> = headings.flat_map(|heading| heading.split('`').skip(1).step_by(2)).collect();
+    assert!(texts.len() > 50, "{texts:?}");
+
+    texts.retain(|text| !code.contains(text));
+    assert!(texts.is_empty(), "no program prints {texts:?}");
 }
 
 /// A cell such as `4.4×` is the quotient of the two cells before it, rounded to the digits that it shows.
