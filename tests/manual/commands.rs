@@ -37,7 +37,7 @@ cargo() {
 curl() { command curl --fail --silent --show-error --max-time 60 "$@"; }
 "#;
 /// Functions for the hidden commands. `member PROGRAM FLAG...` starts a member on a host. `wait_for_etcd ADDRESS` waits until etcd has
-/// stored the version of its cluster.
+/// stored the version of its cluster. `write_settings` creates the file with the usual settings of a host.
 const SETUP_FUNCTIONS: &str = r#"
 member() {
     "$@" --name $name --data-dir $name.etcd --listen-client-urls http://$ip:2379 --advertise-client-urls http://$ip:2379 \
@@ -47,6 +47,12 @@ member() {
 member_of_three() {
     cluster=infra1=http://10.0.1.10:2380,infra2=http://10.0.1.11:2380,infra3=http://10.0.1.12:2380
     member ringd
+}
+write_settings() {
+    printf 'ETCD_%s\n' NAME=$name DATA_DIR=$name.etcd INITIAL_CLUSTER_STATE=auto \
+        LISTEN_CLIENT_URLS=http://$ip:2379 ADVERTISE_CLIENT_URLS=http://$ip:2379 \
+        LISTEN_PEER_URLS=http://$ip:2380 INITIAL_ADVERTISE_PEER_URLS=http://$ip:2380 \
+        INITIAL_CLUSTER=infra1=http://10.0.1.10:2380,infra2=http://10.0.1.11:2380,infra3=http://10.0.1.12:2380 > $name.conf
 }
 wait_for_etcd() {
     etcdctl --endpoints $1:2379 --command-timeout 60s put /message hello
