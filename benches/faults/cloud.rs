@@ -89,7 +89,7 @@ fn secure_peers(cluster: &mut Cluster) -> CertificateFiles {
 
     cluster.flags.extend(tls_flags(&certificates, "peer-"));
     for node in &mut cluster.nodes {
-        node.peer_url = node.peer_url.replace("http:", "https:");
+        node.use_https_for_peers();
     }
     certificates
 }

@@ -16,7 +16,7 @@ use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
 
 use super::common::SOME;
 use super::load::Load;
-use crate::tls::common::{mutual_flags, use_https_for_peers};
+use crate::tls::common::mutual_flags;
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const VOTES_AGAIN: &str = "has caught up, and votes again";
@@ -114,7 +114,7 @@ fn each_member_of_kubeadm_repairs_itself_under_writes() {
     let certificates = CertificateFiles::new();
     let mut cluster = Cluster::new(3, &["--snapshot-count=200", "--snapshot-catchup-entries=20"]).with_elections();
     cluster.flags.extend(mutual_flags(&certificates, "peer-", "good"));
-    cluster.nodes.iter_mut().for_each(|node| use_https_for_peers(node));
+    cluster.nodes.iter_mut().for_each(|node| node.use_https_for_peers());
     let mut cluster = grow(cluster);
     let load = Load::start(cluster.addresses());
     load.wait_for_writes(500);

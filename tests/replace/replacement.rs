@@ -122,7 +122,7 @@ impl Replacement {
     /// Prepares a further member, which the cluster doesn't know yet.
     pub fn prepare_member(&mut self) -> usize {
         let member = self.prepare_node();
-        self.nodes[member].peer_url = self.nodes[member].peer_url.replace("http:", "https:");
+        self.nodes[member].use_https_for_peers();
         self.members.push(ReplacedMember {
             tls_url: format!("https://127.0.0.1:{}", free_port()),
             metrics_port: free_port(),

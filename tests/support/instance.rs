@@ -80,6 +80,11 @@ impl Instance {
         Self { name: name.to_owned(), ..Self::at(&scratch.join(name)) }
     }
 
+    /// Lets the member listen for other members with HTTPS, and advertise this URL to them.
+    pub fn use_https_for_peers(&mut self) {
+        self.peer_url = self.peer_url.replace("http:", "https:");
+    }
+
     /// Where tests connect.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.client_port)

@@ -30,15 +30,6 @@ pub fn start_member(flags: Vec<String>) -> TlsMember {
     TlsMember { server: instance.start(), instance, https_port }
 }
 
-pub fn https_peer_url(instance: &Instance) -> String {
-    format!("https://127.0.0.1:{}", instance.peer_port)
-}
-
-/// Lets a member listen for other members with HTTPS, and advertise this URL to them.
-pub fn use_https_for_peers(instance: &mut Instance) {
-    instance.peer_url = https_peer_url(instance);
-}
-
 /// Flags for the certificate of a server. `prefix` is empty for clients, and `peer-` for members.
 pub fn certificate_flags(files: &CertificateFiles, prefix: &str, name: &str) -> Vec<String> {
     let text = |ending: &str| files.text(&format!("{name}.{ending}"));
@@ -75,7 +66,7 @@ pub fn start_cluster(flags: impl Fn(usize) -> Vec<String>) -> Cluster {
     let mut cluster = Cluster::new(3, &[]);
     for (member, node) in cluster.nodes.iter_mut().enumerate() {
         node.flags = flags(member);
-        use_https_for_peers(node);
+        node.use_https_for_peers();
     }
     (0..3).for_each(|member| cluster.spawn(member, &cluster.initial(&[0, 1, 2]), &[]));
     cluster
@@ -111,7 +102,7 @@ impl MutualTlsMember {
     pub fn start(program: Option<&Path>, files: &CertificateFiles, flags: &[&str]) -> Self {
         let (mut instance, https_port) = tls_instance(mutual_flags(files, "", "good"));
         instance.flags.extend(mutual_flags(files, "peer-", "good"));
-        use_https_for_peers(&mut instance);
+        instance.use_https_for_peers();
         instance.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         let server = match program {
             None => instance.spawn(),
@@ -132,10 +123,10 @@ pub fn start_backend(files: &CertificateFiles) -> TlsMember {
     let flags = [mutual_flags(files, "", "good"), mutual_flags(files, "peer-", "good")].concat();
     let (mut instance, https_port) = tls_instance(flags);
     instance.flags.push(format!("--advertise-client-urls=https://127.0.0.1:{https_port}"));
-    use_https_for_peers(&mut instance);
+    instance.use_https_for_peers();
     TlsMember { server: instance.start(), instance, https_port }
 }
 
 pub fn proxy_flags(backend: &TlsMember) -> Vec<String> {
-    vec!["--proxy=on".to_owned(), format!("--initial-cluster=default={}", https_peer_url(&backend.instance))]
+    vec!["--proxy=on".to_owned(), format!("--initial-cluster=default={}", backend.instance.peer_url)]
 }

@@ -4,14 +4,14 @@ use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{snapshots_beyond, wait_until};
 
-use super::common::{can_write, mutual_flags, use_https_for_peers};
+use super::common::{can_write, mutual_flags};
 
 #[test]
 fn members_join_over_tls_and_receive_a_snapshot() {
     let files = CertificateFiles::new();
     let mut cluster = Cluster::new(3, &["--snapshot-count=30", "--snapshot-catchup-entries=10"]).with_elections();
     cluster.flags.extend(mutual_flags(&files, "peer-", "good"));
-    cluster.nodes.iter_mut().for_each(|node| use_https_for_peers(node));
+    cluster.nodes.iter_mut().for_each(|node| node.use_https_for_peers());
     cluster.bootstrap(&[0]);
 
     let (mut client, form) = (cluster.nodes[0].connect(), format!("value={}", "x".repeat(10_000)));
@@ -34,7 +34,7 @@ fn members_join_over_tls_and_receive_a_snapshot() {
 #[test]
 fn members_with_peer_auto_tls_form_a_cluster_and_one_without_data_can_return() {
     let mut cluster = Cluster::new(3, &["--peer-auto-tls", "--initial-cluster-state=auto"]).with_elections();
-    cluster.nodes.iter_mut().for_each(|node| use_https_for_peers(node));
+    cluster.nodes.iter_mut().for_each(|node| node.use_https_for_peers());
     cluster.bootstrap(&[0, 1, 2]);
     for instance in &cluster.nodes {
         wait_until("a write", || can_write(instance));

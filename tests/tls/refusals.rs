@@ -6,8 +6,7 @@ use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::{Instance, wait_until};
 
 use super::common::{
-    MutualTlsMember, can_write, certificate_flags, client, https_peer_url, mutual_flags, start_cluster, start_member,
-    tls, use_https_for_peers,
+    MutualTlsMember, can_write, certificate_flags, client, mutual_flags, start_cluster, start_member, tls,
 };
 use super::invalid::{FOREIGN, OTHER_NAME};
 use super::invalid::{check_refusals, failure, normalized};
@@ -31,8 +30,8 @@ fn a_member_logs_why_it_refuses_the_certificate_of_a_member_it_connects_to() {
     let mut instance = Instance::new();
     instance.flags = mutual_flags(&files, "peer-", "good");
     instance.flags.push("--peer-cert-allowed-cn=ringd".to_owned());
-    use_https_for_peers(&mut instance);
-    let mut cluster = format!("default={}", https_peer_url(&instance));
+    instance.use_https_for_peers();
+    let mut cluster = format!("default={}", instance.peer_url);
     for (name, _) in REASONS {
         cluster.push_str(&format!(",{name}=https://127.0.0.1:{}", start_tls_server(&files, name)));
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
-use crate::tls::common::{all_kinds, certificate_flags, tls, tls_instance, use_https_for_peers};
+use crate::tls::common::{all_kinds, certificate_flags, tls, tls_instance};
 use crate::tls::raw::{client_config, connect};
 
 /// The number of handshakes. With an RSA key of 8192 bits, the server needs tens of milliseconds for each. Together
@@ -19,7 +19,7 @@ fn unfinished_handshakes_of_closed_connections_do_not_delay_others() {
     let files = all_kinds();
     let (mut instance, https_port) = tls_instance(certificate_flags(&files, "", "rsa-8192"));
     instance.flags.extend(certificate_flags(&files, "peer-", "common"));
-    use_https_for_peers(&mut instance);
+    instance.use_https_for_peers();
     let _server = instance.start();
     let config = client_config(&tls(&files, None, "all.crt"));
     let name = ServerName::try_from("127.0.0.1").expect("an address");
