@@ -118,7 +118,7 @@ fn figures(outcome: &Outcome, goal: Goal) -> Vec<String> {
 
     vec![
         [50, 99].map(|percent| percentile(percent, None)).join(" / "),
-        percentile(50, Some(outcome.settled)),
+        percentile(50, Some(outcome.settled())),
         pauses.map(|pause| number(ms(pause), 0)).join(" / "),
         goal.verdict(ms(pauses.into_iter().flatten().max())),
         number(ms(requests().filter_map(Request::latency).max()), 0),

@@ -26,12 +26,17 @@ const REACTION_TIME: Duration = Duration::from_secs(5);
 pub struct Outcome {
     /// The time of the first request.
     pub begun: Instant,
-    /// [`REACTION_TIME`] after the first fault.
-    pub settled: Instant,
     pub histories: Vec<History>,
     pub lost_leases: usize,
     pub elections: u64,
     pub missing_writes: usize,
+}
+
+impl Outcome {
+    /// Returns the time [`REACTION_TIME`] after the first fault.
+    pub fn settled(&self) -> Instant {
+        self.begun + LEAD_TIME + REACTION_TIME
+    }
 }
 
 pub fn run(row: &Row, program: &Path) -> Result<Outcome, Error> {
@@ -56,7 +61,7 @@ pub fn run(row: &Row, program: &Path) -> Result<Outcome, Error> {
     let missing_writes = missing_writes(&cloud, others(victim), &histories);
     let lost_leases = lost_leases(&histories, &leases.concat(), granted);
     let begun = histories[0].measured().map(|request| request.planned).min().expect("a request");
-    Ok(Outcome { begun, settled: begun + LEAD_TIME + REACTION_TIME, histories, lost_leases, elections, missing_writes })
+    Ok(Outcome { begun, histories, lost_leases, elections, missing_writes })
 }
 
 /// Causes the fault once, while each of the other members has a client.
