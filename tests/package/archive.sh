@@ -33,11 +33,12 @@ if [ "${1:-}" != --inside ]; then
     exit
 fi
 
+"$here/../manual/book.sh" "$2/doc/html"
+
 cd "$2"
 for file in LICENSE ringd.{conf,service,sysusers} doc/{README.md,SECURITY.md,tools/manual/src/service.md}; do
     [ -s "$file" ] || fail "there is no $file"
 done
-"$here/../manual/book.sh" doc/html
 ! grep -rl '^<!-- run ' doc || fail "these files have directives for the tests"
 for program in ringwal ringbench; do
     ./$program --version >/dev/null || fail "$program doesn't run"
