@@ -55,7 +55,7 @@ impl Check {
     /// All checks with their names, their weights, and what holds if they pass.
     const TABLE: [(Self, &'static str, Weight, &'static str); 14] = [
         (Self::Etcd, "etcd", Weight::Required, "no voter runs etcd"),
-        (Self::Voters, "voters", Weight::Forceable, "the other voters run this version of ringd"),
+        (Self::Voters, "voters", Weight::Forceable, "the other voters run ringd 0.4.0 or later"),
         (Self::Learners, "learners", Weight::Forceable, "no learner would be left behind"),
         (Self::Majority, "majority", Weight::Required, "a majority of the voters runs ringd with the right data"),
         (Self::Hash, "hash", Weight::Forceable, "no member has differed from etcd"),
