@@ -474,3 +474,32 @@ fn founders_restore_the_newest_of_their_archives_and_later_ignore_the_flag() {
     }
     cluster.wait_for_log(1, "moved the archive of an earlier log");
 }
+
+#[test]
+fn a_founder_without_the_archive_does_not_turn_a_restore_into_an_empty_cluster() {
+    let mut cluster = Cluster::new(3, &[]).with_elections();
+    let archive = cluster.scratch.path().join("archive");
+    cluster.nodes[0].flags.push(format!("--ringd-archive-dir={}", archive.display()));
+    let mut cluster = with_key(cluster.started());
+    let lose_data = |cluster: &mut Cluster, member| {
+        cluster.stop(member);
+        fs::remove_dir_all(&cluster.nodes[member].data_dir).expect("a data directory");
+    };
+    let restore = |cluster: &mut Cluster, member: usize| {
+        cluster.nodes[member].flags = vec![format!("--ringd-restore-from={}", archive.display())];
+        start(cluster, member);
+    };
+    (0..3).for_each(|member| lose_data(&mut cluster, member));
+
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, "added peer");
+    for member in [0, 1] {
+        restore(&mut cluster, member);
+        let line = cluster.wait_for_log(member, "do not agree on one cluster");
+        assert!(line.contains("--ringd-restore-from"), "{line}");
+    }
+
+    lose_data(&mut cluster, 2);
+    restore(&mut cluster, 2);
+    assert!(cluster.all().into_iter().all(|member| has(&cluster, member, "old")));
+}

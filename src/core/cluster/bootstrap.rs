@@ -90,6 +90,18 @@ pub fn decide(founding: Identity, reports: &[ClusterReport]) -> Decision {
     }
 }
 
+/// [`decide`] for a member that is to restore a backup. The member gives up its backup only for a cluster that has had a leader. Any
+/// other cluster is that of a founder without this backup, and would get its quorum from this member.
+#[doc(hidden)]
+#[must_use]
+pub fn decide_with_backup(founding: Identity, reports: &[ClusterReport]) -> Decision {
+    let had_election = reports.iter().any(|report| matches!(report, ClusterReport::HasLog { had_election: true, .. }));
+    match decide(founding, reports) {
+        Decision::Join(_) if !had_election => Decision::Wait(WaitReason::Conflict),
+        decision => decision,
+    }
+}
+
 /// The name of the founder that restores its archive, given the last entry in the archive of each one. All founders choose the same.
 /// As in an election, the term comes first: a former leader may have many entries that were never committed.
 #[doc(hidden)]
@@ -231,6 +243,14 @@ mod tests {
                 Decision::Join(identity)
             );
         }
+    }
+
+    #[test]
+    fn a_backup_is_given_up_only_for_a_cluster_that_has_had_a_leader() {
+        let beside = |report| decide_with_backup(FOUNDING, &[report, ClusterReport::NoLog(OURS)]);
+        assert_eq!(beside(member(OURS, 1, false)), Decision::Bootstrap);
+        assert_eq!(beside(member(THEIRS, 1, false)), Decision::Wait(WaitReason::Conflict));
+        assert_eq!(beside(member(THEIRS, 1, true)), Decision::Join(Identity { cluster: THEIRS, ..FOUNDING }));
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::config::ClusterState;
 use crate::config::server::Config;
 use crate::config::url;
 use crate::core::cluster::bootstrap::{
-    ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, choose_archive, decide,
+    ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, choose_archive, decide, decide_with_backup,
 };
 use crate::core::cluster::membership::Member;
 use crate::core::raft::entries::Append;
@@ -265,7 +265,7 @@ async fn conclude(config: &Config, founding: Identity, responses: &[Response]) -
             },
         });
     }
-    decide(founding, &reports)
+    if config.restore_from.is_some() { decide_with_backup(founding, &reports) } else { decide(founding, &reports) }
 }
 
 /// Describes why this member waits and what to do.
@@ -286,7 +286,9 @@ fn explain(config: &Config, reason: WaitReason, responses: &[Response]) -> Attem
         WaitReason::NotMember(cluster) => Attempt::Wait(explain_not_member(config, cluster), String::new()),
         WaitReason::Conflict => {
             let what = "the members of --initial-cluster do not agree on one cluster: --initial-cluster and \
-                        --initial-cluster-token must be the same on all members, and after a restore also the snapshot file";
+                        --initial-cluster-token must be the same on all members. In a restore, each member needs the same \
+                        snapshot file, or --ringd-restore-from with an archive of the same cluster. Stop the member that differs, \
+                        move its data directory aside, and start it like the others";
             let clusters =
                 responses.iter().filter_map(|Response { name, facts }| Some((name, facts.as_ref().ok()?.cluster)));
             let clusters: Vec<String> = clusters.map(|(name, cluster)| format!("{name}: {cluster}")).collect();
