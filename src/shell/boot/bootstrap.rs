@@ -287,8 +287,9 @@ fn explain(config: &Config, reason: WaitReason, responses: &[Response]) -> Attem
         WaitReason::Conflict => {
             let what = "the members of --initial-cluster do not agree on one cluster: --initial-cluster and \
                         --initial-cluster-token must be the same on all members. In a restore, each member needs the same \
-                        snapshot file, or --ringd-restore-from with an archive of the same cluster. Stop the member that differs, \
-                        move its data directory aside, and start it like the others";
+                        snapshot file, or --ringd-restore-from with an archive of the same cluster. Decide which member has the \
+                        right settings and data. Stop each member that differs from it, move its data directory aside, and \
+                        correct its settings";
             let clusters =
                 responses.iter().filter_map(|Response { name, facts }| Some((name, facts.as_ref().ok()?.cluster)));
             let clusters: Vec<String> = clusters.map(|(name, cluster)| format!("{name}: {cluster}")).collect();
