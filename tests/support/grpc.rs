@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use loona_hpack::Decoder;
 
+use crate::http::RESPONSE_TIMEOUT;
+
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The initial flow-control window of a stream and of the connection.
 const WINDOW: i64 = 65_535;
 /// The default limit for the size of a frame.
 const FRAME_BYTES_MAX: usize = 16_384;
-const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -265,7 +266,7 @@ impl GrpcCall {
     /// Waits until the flow-control windows are open, and reserves up to `wanted` bytes of them. Returns the number of
     /// reserved bytes, or zero if the call has ended.
     fn wait_for_window(&self, wanted: usize) -> io::Result<usize> {
-        let until = Instant::now() + SEND_TIMEOUT;
+        let until = Instant::now() + RESPONSE_TIMEOUT;
         let mut state = self.connection.state();
         loop {
             let window = state.window;
@@ -287,7 +288,7 @@ impl GrpcCall {
             state = self
                 .connection
                 .changed
-                .wait_timeout(state, SEND_TIMEOUT)
+                .wait_timeout(state, RESPONSE_TIMEOUT)
                 .expect("no thread panicked while holding the lock")
                 .0;
         }

@@ -4,7 +4,9 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a test waits for a response that must come. A server closes stalled connections after 60 s by default, so with a longer
+/// wait, a test of an earlier close would always pass.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(55);
 
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
@@ -62,7 +64,7 @@ pub struct Client {
 impl Client {
     /// Connects to a loopback port.
     pub fn open(port: u16) -> io::Result<Self> {
-        Self::connect(SocketAddr::from(([127, 0, 0, 1], port)), REQUEST_TIMEOUT)
+        Self::connect(SocketAddr::from(([127, 0, 0, 1], port)), RESPONSE_TIMEOUT)
     }
 
     /// Connects to any address. `timeout` limits the connection attempt, and each later read and write.

@@ -3,15 +3,18 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::grpc::GrpcClient;
-use crate::http::REQUEST_TIMEOUT;
+use crate::http::RESPONSE_TIMEOUT;
 use crate::server::MemberFlags;
 use crate::transport::{self, Transport};
 use crate::{Client, HttpResponse, Server, free_port, metric, ringd_program, scratch, scratch_on_disk, wait_until};
 
 /// A hash of the default cost takes as long as a thousand requests.
 const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
+/// [`Instance::try_request`] gives up after this time, because the server may be paused.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name, data directory and ports of a member or proxy. It can be started repeatedly on the same data.
 pub struct Instance {
@@ -171,7 +174,7 @@ impl Instance {
     }
 
     pub fn connect(&self) -> Client {
-        Client::connect(self.address(), REQUEST_TIMEOUT).expect("the server accepts connections")
+        Client::connect(self.address(), RESPONSE_TIMEOUT).expect("the server accepts connections")
     }
 
     pub fn grpc(&self) -> GrpcClient {
@@ -180,7 +183,7 @@ impl Instance {
 
     /// Sends a request on a new connection. `None` if there is no response.
     pub fn try_request(&self, method: &str, path: &str, form: &str) -> Option<HttpResponse> {
-        Client::connect(self.address(), REQUEST_TIMEOUT).ok()?.try_request(method, path, form).ok()
+        Client::connect(self.address(), ATTEMPT_TIMEOUT).ok()?.try_request(method, path, form).ok()
     }
 
     /// Sends a request on a new connection. Panics if there is no response.
