@@ -37,6 +37,7 @@ pub mod grpc {
     mod gateway;
     mod kubernetes_quota;
     mod lists;
+    mod pages;
     mod passwords;
     mod permissions;
     mod pools;

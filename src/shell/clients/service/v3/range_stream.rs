@@ -1,4 +1,6 @@
 //! `RangeStream`: the keys of one revision in several messages. Keys are only read while the client can receive them.
+//!
+//! As in etcd, the message with the last key has the header and the count. Kubernetes reads no further when its page is full.
 
 use std::collections::VecDeque;
 
@@ -50,7 +52,7 @@ pub fn serve(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool) ->
 
 struct RangeStream {
     reader: RangeReader,
-    /// Keys that were read and don't belong to a message yet, at most [`KEYS_AT_ONCE`].
+    /// Keys that were read and don't belong to a message yet: those of one slice, and one of the slices before.
     found: VecDeque<KeyValue>,
     /// The message that is being sent.
     part: Option<ResponsePieces>,
@@ -93,7 +95,7 @@ impl RangeStream {
             return Flow::Yield(self);
         }
 
-        if self.found.is_empty() && !self.is_complete {
+        if self.sendable_keys() == 0 && !self.is_complete {
             if !self.memory.grow_to(self.reader.sorting_bytes() + SLICE_BYTES) {
                 return Flow::WaitForMemory(self);
             }
@@ -135,7 +137,7 @@ impl RangeStream {
         let step = self.reader.step(member.node.borrow().mvcc(), KEYS_AT_ONCE);
         self.is_complete =
             step.map_err(|rejection| if self.has_revision { rejection.into() } else { STREAM_OUTDATED })? == Step::Done;
-        self.found = self.reader.take_found().into();
+        self.found.extend(self.reader.take_found());
 
         // Sorted keys stay in memory until the client has read them.
         let bytes = self.reader.sorting_bytes();
@@ -147,6 +149,11 @@ impl RangeStream {
         Ok(())
     }
 
+    /// The key that was found last may belong to the last message, so it waits for the reader.
+    fn sendable_keys(&self) -> usize {
+        self.found.len().saturating_sub(usize::from(!self.is_complete))
+    }
+
     /// The number of keys for the next message, and an upper bound for their size.
     fn next_message(&self) -> (usize, usize) {
         let mut bytes = 0;
@@ -155,6 +162,6 @@ impl RangeStream {
             bytes += range_key_bytes(kv, self.keys_only);
             is_first || bytes <= STREAM_PART_BYTES
         };
-        (self.found.iter().take_while(fits).count(), bytes)
+        (self.found.iter().take(self.sendable_keys()).take_while(fits).count(), bytes)
     }
 }
