@@ -46,6 +46,7 @@ pub mod grpc {
     mod proxy_limits;
     mod streams;
     mod waiting;
+    mod watch_batches;
 }
 
 pub mod limits {

@@ -208,6 +208,12 @@ impl GrpcClient {
         self.0.state().held_back.get_or_insert_default();
     }
 
+    /// After [`Self::stop_reading`], lets the server fill the windows once more.
+    pub fn read_one_window(&self) -> io::Result<()> {
+        let updates = self.0.state().held_back.replace(Vec::new()).unwrap_or_default();
+        self.0.send(&updates)
+    }
+
     pub fn resume_reading(&self) -> io::Result<()> {
         let updates = self.0.state().held_back.take().unwrap_or_default();
         self.0.send(&updates)

@@ -18,6 +18,20 @@ use crate::wire::http2::byte_queue::ByteQueue;
 use crate::wire::http2::connection::Http2Connection;
 use crate::wire::http2::frame::ErrorCode;
 
+/// The messages of [`Calls::send_all`].
+pub struct Messages<'a> {
+    out: &'a mut Vec<u8>,
+    count: &'a mut u64,
+}
+
+impl Messages<'_> {
+    /// Adds a message that `encode` appends.
+    pub fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+        grpc::push_message(self.out, encode);
+        *self.count += 1;
+    }
+}
+
 impl Calls {
     /// Takes the options out of a gRPC call, and returns them with the HTTP/2 connection. If the call continues, the
     /// caller must restore the options with [`Calls::put_back`]. `None` for other calls.
@@ -48,7 +62,7 @@ impl Calls {
             grpc::respond(http, id, &grpc, out, encode);
         } else {
             self.write_json(id, out, true, |json, responder, out| {
-                json.message(responder, out, encode)?;
+                json.messages(responder, out, |out| grpc::push_message(out, encode))?;
                 json.end(responder, out, Ok(()))
             });
         }
@@ -60,18 +74,27 @@ impl Calls {
 
     /// Sends one of several messages.
     pub fn send(&mut self, id: CallId, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
-        self.count_message(id);
+        self.send_all(id, out, |messages| messages.push(encode));
+    }
+
+    /// Sends the messages that `fill` adds. gRPC messages share their frames, which is faster for both sides.
+    pub fn send_all(&mut self, id: CallId, out: &mut Vec<u8>, fill: impl FnOnce(&mut Messages<'_>)) {
+        let mut count = 0;
+        let encode = |out: &mut Vec<u8>| fill(&mut Messages { out, count: &mut count });
         if let Some((http, grpc)) = self.take_grpc(id) {
-            grpc::send(http, id, &grpc, out, encode);
+            if grpc::begin(http, id, &grpc, out) {
+                http.send(id, out, encode);
+            }
             self.put_back(id, grpc);
         } else {
-            self.write_json(id, out, false, |json, responder, out| json.message(responder, out, encode));
+            self.write_json(id, out, false, |json, responder, out| json.messages(responder, out, encode));
         }
+        self.count_messages(id, count);
     }
 
     /// Sends a message that consists of `head` and `rest`.
     pub fn send_parts(&mut self, id: CallId, out: &mut Vec<u8>, head: &[u8], mut rest: ByteQueue) {
-        self.count_message(id);
+        self.count_messages(id, 1);
         let prefix = grpc::prefix(head.len() + rest.len());
         if let Some((http, grpc)) = self.take_grpc(id) {
             if grpc::begin(http, id, &grpc, out) {
@@ -96,7 +119,7 @@ impl Calls {
 
     /// Sends the length prefix of a message. [`Calls::send_pieces`] sends the message itself.
     pub fn begin_message(&mut self, id: CallId, out: &mut Vec<u8>, length: usize) {
-        self.count_message(id);
+        self.count_messages(id, 1);
         let prefix = grpc::prefix(length);
         if let Some((http, grpc)) = self.take_grpc(id) {
             if grpc::begin(http, id, &grpc, out)
@@ -151,9 +174,9 @@ impl Calls {
         Step::done_if(is_complete)
     }
 
-    fn count_message(&mut self, id: CallId) {
+    fn count_messages(&mut self, id: CallId, count: u64) {
         if let Some((method, _)) = self.get(id).and_then(|call| call.open) {
-            metrics::add(&self.counts(method).sent, 1);
+            metrics::add(&self.counts(method).sent, count);
         }
     }
 

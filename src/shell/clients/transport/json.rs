@@ -147,14 +147,14 @@ impl JsonResponse {
         }
     }
 
-    /// Adds a message that `encode` appends.
-    pub fn message(
+    /// Adds the messages that `encode` appends with their length prefixes.
+    pub fn messages(
         &mut self,
         responder: &Responder,
         out: &mut Vec<u8>,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), Incomplete> {
-        push_message(&mut self.pending, encode);
+        encode(&mut self.pending);
         self.convert(responder, out)
     }
 

@@ -16,3 +16,4 @@ mod queue;
 pub(crate) mod range_stream;
 pub(crate) mod snapshot;
 pub(crate) mod watch;
+mod watch_batches;

@@ -1,7 +1,8 @@
 //! The Watch service. A stream can have many watches, and a connection many streams.
 //!
 //! 1. Events that a client can't receive yet remain in the key space, which stores the position of each watcher.
-//! 2. The events of a revision are sent in one response, unless the client accepts fragments.
+//! 2. The events of a revision are sent in one response, unless the client accepts fragments. `watch_batches.rs` decides whether
+//!    that response has further revisions.
 //! 3. A progress response is sent only when its watch has sent all events up to the revision in the response. The
 //!    response to a progress request waits for all watches of the stream.
 //! 4. Between the fragments of a response, nothing else is sent on its stream, because clients append the next
@@ -13,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ringd_storage::ids::{AuthRevision, Revision};
 
 use super::kv::{KEYS_AT_ONCE, origin};
+use super::watch_batches::{Batching, revision_of};
 use crate::api::v3::status::{self, Status};
 use crate::api::v3::watch::{self, CreateWatch, FRAGMENT_BYTES, WatchCommand, WatchStatus};
 use crate::core::step::Step;
@@ -110,8 +112,9 @@ struct Watch {
     progress_notify: bool,
     /// The events of a revision can be sent in several responses.
     fragment: bool,
-    /// The revision of the last event that was read.
-    last_revision: Revision,
+    batching: Batching,
+    /// The last revision whose events took several reads.
+    long_revision: Revision,
     /// Events that wait for memory, or for values from the disk.
     pending: Option<Box<PendingEvents>>,
     /// Encoded events of a revision that has more events.
@@ -273,7 +276,8 @@ impl WatchStream<'_> {
             _memory: memory,
             progress_notify: wanted.progress_notify,
             fragment: wanted.fragment,
-            last_revision: Revision::ZERO,
+            batching: Batching::new(current_revision(front)),
+            long_revision: Revision::ZERO,
             pending: None,
             partial: ByteQueue::default(),
             partial_memory: self.calls.reserve_response(0),
@@ -377,58 +381,69 @@ impl WatchStream<'_> {
         Some((pending, bytes))
     }
 
-    /// Returns false if the events only become a part of a later response.
-    fn send_events(
-        &mut self,
-        watch_id: i64,
-        PendingEvents { read, mut events, revision: current }: PendingEvents,
-    ) -> bool {
+    /// Returns false if the last events only become a part of a later response.
+    fn send_events(&mut self, watch_id: i64, PendingEvents { read, events, revision: current }: PendingEvents) -> bool {
+        if matches!(read, WatchRead::Compacted(_) | WatchRead::Gone) {
+            self.remove(watch_id);
+            return true;
+        }
+
         let (front, was_fragment) = (self.calls.front, self.watches.fragmented.is_some());
         let watch = self.watches.all.get_mut(&watch_id).expect("the events were read in this step");
-        let (origin, fragment) = (origin(front), watch.fragment);
-        if let Some(last) = events.last() {
-            watch.last_revision = last.kv.parts().mod_revision;
+        // The current step doesn't count, so that a watch with regular events gets no progress notifications.
+        watch.progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval + 1);
+        watch.partial_memory.resize(watch.partial.len());
+
+        // The rest of a revision is read alone.
+        let (is_rest, is_cut) = (was_fragment || !watch.partial.is_empty(), read == WatchRead::MidRevision);
+        if is_cut && let Some(last) = events.last() {
+            watch.long_revision = revision_of(last);
+        }
+        let is_long = is_rest || is_cut;
+        let is_whole = |event: &Event| revision_of(event) < watch.long_revision;
+        let (whole, part) = events.split_at(if is_long { events.partition_point(is_whole) } else { events.len() });
+
+        if !whole.is_empty() {
+            let (origin, read_until) = (origin(front), (read == WatchRead::CaughtUp).then_some(current));
+            self.calls.send_all(self.id, self.out, |messages| {
+                watch.batching.split(whole, read_until, |revision, batch| {
+                    for (events, has_more) in fragments(batch, watch.fragment) {
+                        let status = WatchStatus { fragment: has_more, ..WatchStatus::of(watch_id) };
+                        messages.push(|out| watch::push_response(out, origin, revision, &status, events));
+                    }
+                });
+            });
+        }
+        watch.batching.note_read(read != WatchRead::CaughtUp, current, front.second.get());
+
+        !is_long || self.send_part(watch_id, part, !is_cut)
+    }
+
+    /// Like [`Self::send_events`], for a part of a revision that takes several reads.
+    fn send_part(&mut self, watch_id: i64, events: &[Event], is_last: bool) -> bool {
+        let watch = self.watches.all.get_mut(&watch_id).expect("the events were read in this step");
+        let (origin, revision) = (origin(self.calls.front), watch.long_revision);
+        if watch.fragment {
+            // The last fragment is necessary even if it has no events.
+            for (events, has_more) in fragments(events, true).filter(|(events, _)| is_last || !events.is_empty()) {
+                let status = WatchStatus { fragment: has_more || !is_last, ..WatchStatus::of(watch_id) };
+                self.calls.send(self.id, self.out, |out| watch::push_response(out, origin, revision, &status, events));
+            }
+            return true;
         }
 
-        // Some clients resume after the revision in the header, so it must not be higher than that of the sent events while
-        // the watcher has unread ones. All fragments of a response have the same revision in their headers.
-        let revision = if read == WatchRead::CaughtUp && !was_fragment { current } else { watch.last_revision };
-        match read {
-            WatchRead::MidRevision if !fragment => {
-                // The events are encoded now, because encoding all of them together would take long.
-                watch.partial.append(|out| watch::push_events(out, &events));
-                watch.partial_memory.resize(watch.partial.len());
-                self.calls.conn.responses.share.note_work();
-                return false;
-            }
-            WatchRead::Compacted(_) | WatchRead::Gone => {
-                self.remove(watch_id);
-            }
-            WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
-                // The current step doesn't count, so that a watch with regular events gets no progress notifications.
-                watch.progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval + 1);
-                watch.partial_memory.resize(0);
-                if !watch.partial.is_empty() {
-                    let mut partial = std::mem::take(&mut watch.partial);
-                    partial.append(|out| watch::push_events(out, &events));
-                    events.clear();
-                    let mut head = Vec::new();
-                    watch::push_response(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
-                    self.calls.send_parts(self.id, self.out, &head, partial);
-                }
-            }
+        // The events are encoded now, because encoding all of them together would take long.
+        watch.partial.append(|out| watch::push_events(out, events));
+        if !is_last {
+            watch.partial_memory.resize(watch.partial.len());
+            self.calls.conn.responses.share.note_work();
+            return false;
         }
 
-        let is_last = matches!(read, WatchRead::CaughtUp | WatchRead::More);
-        let mut rest = &events[..];
-        // The last fragment is necessary even if it has no events.
-        let mut needs_last = was_fragment && is_last;
-        while !rest.is_empty() || std::mem::take(&mut needs_last) {
-            let (now, later) = rest.split_at(if fragment { watch::fragment(rest, FRAGMENT_BYTES) } else { rest.len() });
-            (rest, needs_last) = (later, false);
-            let status = WatchStatus { fragment: !is_last || !rest.is_empty(), ..WatchStatus::of(watch_id) };
-            self.calls.send(self.id, self.out, |out| watch::push_response(out, origin, revision, &status, now));
-        }
+        let mut head = Vec::new();
+        watch::push_response(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
+        watch.partial_memory.resize(0);
+        self.calls.send_parts(self.id, self.out, &head, std::mem::take(&mut watch.partial));
         true
     }
 
@@ -500,6 +515,17 @@ impl WatchStream<'_> {
         due.into_iter().for_each(|watch_id| self.send_status(&WatchStatus::of(watch_id)));
         steps_to_next
     }
+}
+
+/// The events of each message of a response, and whether another message follows. There is at least one message.
+fn fragments(events: &[Event], is_allowed: bool) -> impl Iterator<Item = (&[Event], bool)> {
+    let mut rest = Some(events);
+    std::iter::from_fn(move || {
+        let all = rest?;
+        let (now, later) = all.split_at(if is_allowed { watch::fragment(all, FRAGMENT_BYTES) } else { all.len() });
+        rest = Some(later).filter(|later| !later.is_empty());
+        Some((now, rest.is_some()))
+    })
 }
 
 fn current_revision(front: &Frontend) -> Revision {
