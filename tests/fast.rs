@@ -44,6 +44,7 @@ pub mod grpc {
     mod prefix_quota;
     mod proxy;
     mod proxy_limits;
+    mod repeated_locks;
     mod streams;
     mod waiting;
     mod watch_batches;

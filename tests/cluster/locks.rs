@@ -4,16 +4,46 @@ use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use ringd_messages::v3::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use ringd_messages::v3::{LeaseGrantRequest, LeaseKeepAliveRequest, LockRequest, Method};
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::grpc::GrpcClient;
-use ringd_testkit::{Server, free_port};
+use ringd_testkit::v3::{delete_request, put_request};
+use ringd_testkit::{Server, free_port, wait_until};
 
 use super::lock_rounds::{LeaderFault, check_locks};
 
 #[test]
 fn locks_keep_their_holders_when_the_leader_is_paused() {
     check_locks(LeaderFault::Pause);
+}
+
+#[test]
+fn a_member_that_was_cut_off_does_not_delete_the_key_of_a_new_holder() {
+    let mut cluster = Cluster::new(3, &[]).with_elections().with_network().started();
+    let leader = cluster.leader();
+    let (cut_off, other) = (cluster.grpc(leader), cluster.grpc(others(leader)[0]));
+    let enter = |client: &GrpcClient| {
+        let calls = [(Method::Lock, "lock"), (Method::Campaign, "election")];
+        calls.map(|(method, name)| client.start(method, &[], &LockRequest { name: name.into(), lease: 1 }, true))
+    };
+    let holders = ["lock/holder", "election/holder"].map(str::to_owned);
+    other.put_all(&holders, "");
+    other.call(&LeaseGrantRequest { ttl: 600, id: 1 }).expect("a lease");
+    let waiters = enter(&cut_off);
+    wait_until("both calls to wait", || cluster.metric(leader, "etcd_debugging_mvcc_watcher_total") == 2.0);
+
+    LeaderFault::Disconnect.begin(&mut cluster, leader);
+    drop(waiters);
+    cluster.wait_until_served(others(leader)[0]);
+    for holder in &holders {
+        other.call(&delete_request(holder, "")).expect("a deletion");
+    }
+    assert_eq!(enter(&other).map(|call| call.status().code), ["OK"; 2]);
+
+    // The member repeats its deletions before this write.
+    LeaderFault::Disconnect.end(&mut cluster, leader);
+    wait_until("the member to return", || cut_off.call(&put_request("later", "")).is_ok());
+    assert_eq!(["lock/1", "election/1"].map(|key| other.range(key, "").count), [1; 2]);
 }
 
 #[test]

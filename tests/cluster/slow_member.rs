@@ -128,7 +128,7 @@ fn open_streams_end_and_a_waiter_for_a_lock_keeps_its_place() {
     other.call(&first).expect("the lock");
     let waiter = client.start(Method::Lock, &[], &second, true);
     wait_until("the waiter", || client.range("lock/2", "").count == 1);
-    let place = client.range("lock/2", "").kvs;
+    let place = client.range("lock/2", "").kvs.remove(0);
 
     let watch = client.watch(&[], watch_request("key", ""));
     let renewals = client.start(Method::LeaseKeepAlive, &[], &LeaseKeepAliveRequest { id: 2 }, false);
@@ -144,11 +144,11 @@ fn open_streams_end_and_a_waiter_for_a_lock_keeps_its_place() {
     v2.receive_body(&head, |part| assert!(part.is_empty())).expect("the end of the watch");
 
     other.call(&LeaseRevokeRequest { id: 1 }).expect("the end of the first lease");
-    other.call(&second).expect("the lock");
+    let won = other.call(&second).expect("the lock").header.expect("a header").revision;
     recover(&cluster, frozen);
     // This write follows all that the member has proposed before.
     client.put("key", "new");
-    assert_eq!(client.range("lock/2", "").kvs, place);
+    assert_eq!(client.range("lock/2", "").kvs, [KeyValue { mod_revision: won, version: 2, ..place }]);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use ringd_messages::Method;
 pub use ringd_messages::schema;
-use ringd_storage::ids::{LeaseId, UnixNanos};
-use ringd_storage::payload::v3::Write;
+use ringd_storage::ids::{LeaseId, Revision, UnixNanos};
+use ringd_storage::payload::v3::{Operand, Write};
 
 use super::auth::{self, AuthCall};
 use super::cluster;
@@ -95,6 +95,12 @@ impl LockEntry {
     /// Reads a request of `Lock` or `Campaign`.
     pub fn wanted(method: Method, message: &[u8], fresh: LeaseId) -> Result<Self, Status> {
         Self::parse(method.into(), message, fresh)
+    }
+
+    /// A transaction that deletes the key if it was created at this revision.
+    #[must_use]
+    pub fn give_up(&self, created: Revision) -> Write<'_> {
+        self.delete_if(Operand::CreateRevision(created.get().cast_signed()))
     }
 }
 

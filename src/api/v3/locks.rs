@@ -107,17 +107,32 @@ impl LockEntry {
 
     /// A transaction that creates the key. If the key exists under the same lease, a candidate proclaims its new value.
     pub fn take(&self) -> Write<'_> {
-        let mut failure = vec![Op::Range(Range::new(KeyRange::one(&self.key))), Op::Range(self.queue.first())];
-        if self.election.is_some() {
-            let differs = Compare {
-                range: KeyRange::one(&self.key),
-                relation: Relation::NotEqual,
-                operand: Operand::Value(&self.value),
-            };
-            failure.push(Op::Txn(Txn { compares: vec![differs], success: vec![self.put()], failure: Vec::new() }));
-        }
+        let differs = Compare {
+            range: KeyRange::one(&self.key),
+            relation: Relation::NotEqual,
+            operand: Operand::Value(&self.value),
+        };
+        let proclaim = || Txn { compares: vec![differs], success: vec![self.put()], failure: Vec::new() };
+        self.create_or(self.election.is_some().then(proclaim))
+    }
+
+    /// Like [`LockEntry::take`], but an existing key gets a new version with the same content.
+    pub(crate) fn rewrite(&self) -> Write<'_> {
+        let put = Put { ignore_value: true, ignore_lease: true, ..Put::new(&self.key, b"") };
+        self.create_or(Some(Txn { success: vec![Op::Put(put)], ..Txn::default() }))
+    }
+
+    fn create_or<'a>(&'a self, update: Option<Txn<'a>>) -> Write<'a> {
         let success = vec![self.put(), Op::Range(self.queue.first())];
+        let mut failure = vec![Op::Range(Range::new(KeyRange::one(&self.key))), Op::Range(self.queue.first())];
+        failure.extend(update.map(Op::Txn));
         Write::Txn(Txn { compares: vec![created_at(&self.key, 0)], success, failure })
+    }
+
+    /// The revision at which [`LockEntry::take`] or [`LockEntry::rewrite`] has written the key, if it has.
+    pub(crate) fn written(response: &Response) -> Option<Revision> {
+        let Body::Txn { succeeded, responses } = &response.body else { return None };
+        (*succeeded || has_updated(responses)).then_some(response.revision)
     }
 
     /// Reads the result of [`LockEntry::take`]. `None` if the response doesn't have the form of such a result.
@@ -129,16 +144,19 @@ impl LockEntry {
             _ => None,
         };
         let own = if *succeeded { response.revision } else { created(0)? };
-        let proclaimed = responses.get(2).is_some_and(|op| matches!(op.body, Body::Txn { succeeded: true, .. }));
-        let revision = Revision::new(response.revision.get() - u64::from(proclaimed));
+        let revision = Revision::new(response.revision.get() - u64::from(has_updated(responses)));
         Some(LockPosition { created: own, is_first: created(1)? == own, revision })
     }
 
-    /// A transaction that deletes the key if it was created at this revision.
-    #[must_use]
-    pub fn give_up(&self, created: Revision) -> Write<'_> {
-        let delete = DeleteRange { range: KeyRange::one(&self.key), prev_kv: false };
-        let compares = vec![created_at(&self.key, created.get().cast_signed())];
+    /// A transaction that deletes the key if its last write has this revision.
+    pub(crate) fn withdraw(&self, written: Revision) -> Write<'_> {
+        self.delete_if(Operand::ModRevision(written.get().cast_signed()))
+    }
+
+    pub(super) fn delete_if(&self, operand: Operand<'static>) -> Write<'_> {
+        let range = KeyRange::one(&self.key);
+        let delete = DeleteRange { range, prev_kv: false };
+        let compares = vec![Compare { range, relation: Relation::Equal, operand }];
         Write::Txn(Txn { compares, success: vec![Op::DeleteRange(delete)], failure: Vec::new() })
     }
 
@@ -162,6 +180,11 @@ impl LockEntry {
     pub const fn lost(&self) -> Status {
         if self.election.is_some() { status::ELECTION_NOT_LEADER } else { status::LOCK_EXPIRED }
     }
+}
+
+/// Whether the `update` of [`LockEntry::create_or`] has written the key.
+fn has_updated(responses: &[Response]) -> bool {
+    responses.get(2).is_some_and(|op| matches!(op.body, Body::Txn { succeeded: true, .. }))
 }
 
 const fn created_at(key: &[u8], revision: i64) -> Compare<'_> {

@@ -64,7 +64,7 @@ struct HeldKey {
 
 /// Creates a key below `name`, and waits until it is the oldest key below `name`.
 ///
-/// Like etcdctl, the client doesn't use the calls `Lock` and `Campaign`. A member that serves such a call deletes the key after
+/// Like etcdctl, the client doesn't use the calls `Lock` and `Campaign`. An etcd that serves such a call deletes the key after
 /// the connection is lost, although the client may already hold the lock through another member.
 async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> Result<HeldKey, V3Error> {
     let prefix = [name, b"/"].concat();

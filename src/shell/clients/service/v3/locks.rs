@@ -4,6 +4,9 @@
 //!    the key, or after a round of ReadIndex.
 //! 2. The key of a client that stops waiting is deleted. If the key is being created at that moment, or the node is
 //!    unavailable, it remains until its lease ends.
+//! 3. That deletion never takes the lock from another call with the same lease, however late it arrives. A call only deletes a
+//!    version of the key that it has written while the key wasn't the first one. No other call wins with such a version: it writes
+//!    a new one first.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -13,7 +16,7 @@ use ringd_storage::payload::v3::{KeyRange, Write};
 
 use super::kv::{admit, origin, propose};
 use super::lease::new_lease_id;
-use super::queue::{self, QueueSearch, all_events, current_version};
+use super::queue::{self, QueueSearch, all_events, current_version, was_written_as_first};
 use crate::api::v3::locks::{self, LockEntry, LockPosition};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
@@ -30,8 +33,8 @@ use crate::shell::memory::watches::WatchMemory;
 
 /// The TTL in seconds of the lease for clients without one, as in etcd. It isn't renewed.
 const SESSION_TTL: u64 = 60;
-/// Size of the log entry that deletes a lock entry, without its key.
-const DELETION_BYTES: usize = 512;
+/// Size of the log entry that writes or deletes a lock entry, without its key and its value.
+const CHANGE_BYTES: usize = 512;
 
 /// `Lock` and `Campaign`.
 pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
@@ -39,7 +42,7 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     let entry = LockEntry::parse(method, message, new_lease)?;
     let write = entry.take();
     // The transaction contains the key and the prefix several times.
-    let bytes = 8 * message.len() + 512;
+    let bytes = 8 * message.len() + CHANGE_BYTES;
     if !admit(calls, id, &write, message.len(), bytes)? {
         return Ok(Next::AfterRoom);
     }
@@ -52,7 +55,16 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     }
     calls.propose(id, WritePurpose::Long, in_name_of(login.as_deref(), write));
 
-    let waiter = LockWaiter { entry, login, position: None, search: None, watcher: None, _memory: memory };
+    let waiter = LockWaiter {
+        entry,
+        login,
+        write_bytes: bytes,
+        position: None,
+        written: None,
+        search: None,
+        watcher: None,
+        _memory: memory,
+    };
     calls.begin_long(id, Box::new(waiter));
     Ok(Next::Served)
 }
@@ -61,9 +73,12 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
 struct LockWaiter {
     entry: LockEntry,
     login: Option<Rc<Login>>,
-    /// The request was JSON.
+    /// An upper bound for the size of a log entry that writes the key.
+    write_bytes: usize,
     /// The position in the queue. `None` until the entry is created.
     position: Option<LockPosition>,
+    /// The revision at which this call has written the key.
+    written: Option<Revision>,
     /// The search for the key of the previous waiter.
     search: Option<QueueSearch>,
     /// Watches the key of the previous waiter.
@@ -95,24 +110,24 @@ impl LongCall for LockWaiter {
             calls.stop_watching(watcher);
         }
 
-        // The client may get the lock with the same key at another member, and a late deletion would take it away.
+        // The client continues at another member, and keeps its place.
         if calls.front.is_unavailable() {
             return;
         }
 
         // If the log has no room, the entry remains until its lease ends.
-        let bytes = DELETION_BYTES + 2 * self.entry.key.len();
-        if let Some(position) = self.position
+        let bytes = CHANGE_BYTES + 2 * self.entry.key.len();
+        if let Some(written) = self.written
             && calls.front.member.disk.admit(bytes, SizeChange::Shrinks) == Admission::Yes
         {
-            let deletion = in_name_of(self.login.as_deref(), self.entry.give_up(position.created));
+            let deletion = in_name_of(self.login.as_deref(), self.entry.withdraw(written));
             calls.propose_without_result(deletion);
         }
     }
 }
 
 impl LockWaiter {
-    /// Processes the result of the transaction that creates the client's key.
+    /// Processes the result of the transaction that creates or rewrites the client's key.
     fn entered(
         mut self: Box<Self>,
         calls: &mut Calls,
@@ -127,12 +142,33 @@ impl LockWaiter {
         };
 
         self.position = LockEntry::taken(&response);
-        match self.position {
-            Some(position) if position.is_first => self.win(calls, id, response.revision, out),
-            Some(_) => self.wait_for_previous(calls, id),
+        self.written = LockEntry::written(&response);
+        match self.position.map(|position| (position.is_first, self.written)) {
+            Some((true, Some(_))) => self.win(calls, id, response.revision, out),
+            Some((true, None)) if self.may_win(calls) == Some(true) => self.win(calls, id, response.revision, out),
+            Some((false, Some(_))) => self.wait_for_previous(calls, id),
+            Some((_, None)) => self.rewrite(calls, id),
             // Impossible, unless another member has forged the token of this write.
             None => Flow::Reject(self, timed_out(calls.front, begun).status()),
         }
+    }
+
+    /// Whether no other call can delete the current version of the key. `None` if the key was deleted, even if it exists again.
+    fn may_win(&self, calls: &Calls) -> Option<bool> {
+        let node = calls.front.member.node.borrow();
+        let version = current_version(node.mvcc(), &self.entry.key, self.position().created)?;
+        let is_own = self.written == Some(version.parts().mod_revision);
+        Some(is_own || was_written_as_first(node.mvcc(), &self.entry.queue, &version))
+    }
+
+    /// Takes the key over from another call with the same lease.
+    fn rewrite(self: Box<Self>, calls: &mut Calls, id: CallId) -> Flow {
+        // The quotas have admitted this call already.
+        if calls.front.member.disk.admit(self.write_bytes, SizeChange::Unchanged) != Admission::Yes {
+            return Flow::Reject(self, status::TOO_MANY_REQUESTS);
+        }
+        calls.propose(id, WritePurpose::Long, in_name_of(self.login.as_deref(), self.entry.rewrite()));
+        Flow::Wait(self)
     }
 
     fn position(&self) -> LockPosition {
@@ -165,16 +201,15 @@ impl LockWaiter {
 
     /// The client has the lock if its key still exists, and wasn't deleted and created again.
     fn confirmed(self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
-        let node = calls.front.member.node.borrow();
-        let own = current_version(node.mvcc(), &self.entry.key, self.position().created);
-        let revision = node.mvcc().revision();
-        drop(node);
-
-        if own.is_none() {
-            let lost = self.entry.lost();
-            return Flow::Reject(self, lost);
+        let revision = calls.front.member.node.borrow().mvcc().revision();
+        match self.may_win(calls) {
+            Some(true) => self.win(calls, id, revision, out),
+            Some(false) => self.rewrite(calls, id),
+            None => {
+                let lost = self.entry.lost();
+                Flow::Reject(self, lost)
+            }
         }
-        self.win(calls, id, revision, out)
     }
 
     /// Tells the client that it has the lock. Its key stays.

@@ -4,6 +4,7 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Range};
 
 use super::kv::KEYS_AT_ONCE;
+use crate::api::v3::locks::LockQueue;
 use crate::core::v3::{Body, KeyValue, Mvcc, RangeReader, Response, WatchRequest, WatcherId};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
@@ -17,6 +18,14 @@ pub const fn request_bytes(message: &[u8]) -> usize {
 pub fn current_version(mvcc: &Mvcc, key: &[u8], created: Revision) -> Option<KeyValue> {
     let Body::Range(mut found) = mvcc.range(&Range::new(KeyRange::one(key))).ok()?.body else { return None };
     found.kvs.pop().filter(|kv| kv.parts().create_revision == created)
+}
+
+/// Whether a key was the first one of its queue when it got this version. False if one slice can't tell.
+pub fn was_written_as_first(mvcc: &Mvcc, queue: &LockQueue, version: &KeyValue) -> bool {
+    let query = Range { revision: version.parts().mod_revision.get().cast_signed(), ..queue.first() };
+    let Ok(mut reader) = mvcc.begin_range(&query) else { return false };
+    let is_complete = reader.step(mvcc, KEYS_AT_ONCE).is_ok_and(|step| step.is_done());
+    is_complete && reader.take_found().first().is_some_and(|first| first.key() == version.key())
 }
 
 /// With `start_revision` 0, only future events count.
