@@ -1,6 +1,11 @@
 //! Slow and silent clients, and the timeouts that end their connections.
 
+use std::thread::sleep;
+use std::time::Duration;
+
+use ringd_messages::v3::Method;
 use ringd_testkit::transport::translates_to_http2;
+use ringd_testkit::v3::range_request;
 use ringd_testkit::{Client, Instance, form_head, wait_until};
 
 use super::common::{put, status};
@@ -43,6 +48,22 @@ fn idle_connections_are_closed_unless_they_watch() {
     assert!(used.is_closed() && unused.is_closed());
     instance.request("PUT", "/v2/keys/w", "value=1");
     assert_eq!(indexes(&read_until(&mut watcher, b"\r\n0\r\n\r\n")).len(), 1);
+}
+
+#[test]
+fn a_grpc_connection_that_only_reads_is_not_idle() {
+    let instance = Instance::with_flags(&["--ringd-idle-timeout", "3"]);
+    let server = instance.start();
+    let client = instance.grpc();
+
+    // During the pause, all frames of a call arrive. So the call begins and ends in one step.
+    for _ in 0..60 {
+        server.signal(libc::SIGSTOP);
+        let call = client.start(Method::Range, &[], &range_request("key", ""), true);
+        server.signal(libc::SIGCONT);
+        assert_eq!(call.status().code, "OK");
+        sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]

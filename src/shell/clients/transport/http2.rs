@@ -192,6 +192,10 @@ fn take_frames(
             (state.received_in, state.pinged_in) = (second, None);
             session.calls.conn.requests.share.note_progress(used);
         }
+        if !matches!(event, Http2Event::NeedMore) {
+            // The call may end in this step, after which the time limit must begin again.
+            session.calls.conn.deadline.serve();
+        }
         match event {
             Http2Event::NeedMore => {
                 input.advance(used);
