@@ -409,7 +409,7 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-idle-timeout", Uint, "300", Ringd, Effective, "Number of seconds after which a client connection without requests is closed. Watches count as requests. 0 means no limit."),
     flag("ringd-header-timeout", Uint, "60", Ringd, Effective, "Number of seconds in which the head of a request must arrive. 0 means no limit."),
     flag("ringd-body-timeout", Uint, "300", Ringd, Effective, "Number of seconds in which the body of a request must arrive. 0 means no limit."),
-    flag("ringd-write-timeout", Uint, "60", Ringd, Effective, "Number of seconds after which a client is disconnected that reads nothing of its response, or less than 8 KiB per second. 0 means no limit."),
+    flag("ringd-write-timeout", Uint, "60", Ringd, Effective, "Number of seconds after which a client is disconnected that reads nothing of its response, or less than 8 KiB per second. Connections with v3 watches are exempt. 0 means no limit."),
     flag("ringd-memory", Text, "auto", Ringd, Effective, "Size of the memory that ringd may use, at least 64MiB, or 'auto' for the memory of the machine or its control group. If keys and values need too much of this memory, long values are read from disk."),
     flag("ringd-quota-prefix", Text, "", Ringd, Effective, "Limits the current keys and values with a prefix in the v3 API, as PREFIX=SIZE. Only writes that would exceed this size are rejected. For several prefixes, repeat the flag or use commas."),
     flag("ringd-history-retention", Duration, "24h", Ringd, Effective, "Time for which the key history is kept, as far as the disk has room for it. 0 keeps only the log that --max-snapshots needs."),

@@ -1,5 +1,7 @@
 //! Slow and silent clients, and the timeouts that end their connections.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -84,6 +86,29 @@ fn a_client_that_reads_no_responses_is_disconnected() {
     let responses = (0..REQUESTS).take_while(|_| slow.try_receive(false).is_ok()).count();
     assert!(responses < REQUESTS, "all responses arrived");
     assert_eq!(status(&mut good, "/v2/keys/big"), 200);
+}
+
+#[test]
+fn a_json_watcher_may_pause_for_longer_than_the_write_timeout() {
+    if translates_to_http2() {
+        return;
+    }
+    const WATCH: &str = r#"{"create_request":{"key":"dw==","start_revision":1}}"#;
+    const EVENTS: usize = 20;
+    let instance = Instance::with_flags(&["--ringd-write-timeout", "1"]);
+    let _server = instance.start();
+    let mut watcher = TcpStream::connect(instance.address()).expect("a connection");
+    watcher.write_all((form_head("POST", "/v3/watch", WATCH.len()) + WATCH).as_bytes()).expect("the request is sent");
+
+    // The events exceed the buffers of the sockets.
+    let client = instance.grpc();
+    for _ in 0..EVENTS {
+        client.put("w", &"x".repeat(1 << 20));
+    }
+    sleep(Duration::from_secs(6));
+
+    let lines = BufReader::new(watcher).lines().map(|line| line.expect("the connection stays open"));
+    assert_eq!(lines.filter(|line| line.contains("events")).take(EVENTS).count(), EVENTS);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! 1. A limit counts in full seconds, so that requests need neither timers nor clocks. A connection is closed up to two
 //!    seconds after its limit, but not before, unless [`Deadline::hurry`] or [`Deadline::end`] is called.
-//! 2. There is no limit while a request is being served, or while a watch waits for events.
+//! 2. There is no limit while a request is being served, while a watch waits for events, or while events of the v3 API wait
+//!    for their client.
 //! 3. A client that reads less than [`READ_PER_SECOND_MIN`] counts as one that reads nothing, because the kernel
 //!    accepts a few bytes even if the client reads nothing.
 
@@ -24,6 +25,8 @@ pub enum Phase {
     Body,
     /// Space in the socket's send buffer, because the client doesn't read.
     Writing,
+    /// Like `Writing`, with watches of the v3 API. Their further events take no memory, so the client may pause, as with etcd.
+    WritingEvents,
     /// A result of the server. New connections start in this phase, so that the next phase is always a change.
     #[default]
     Served,
@@ -63,8 +66,9 @@ impl Deadline {
         is_idle && !self.is_overdue.replace(true)
     }
 
-    pub fn phase(&self) -> Phase {
-        self.phase.get()
+    /// Whether the connection waits for space in its socket.
+    pub fn is_writing(&self) -> bool {
+        matches!(self.phase.get(), Phase::Writing | Phase::WritingEvents)
     }
 
     /// The current phase, if its time limit has passed.
@@ -84,7 +88,7 @@ impl Deadline {
             Phase::Head => timeouts.head,
             Phase::Body => timeouts.body,
             Phase::Writing => timeouts.write,
-            Phase::Served => None,
+            Phase::WritingEvents | Phase::Served => None,
         };
         // The phase has started during its first second, which therefore doesn't count.
         let Some(limit) = limit.filter(|limit| second.wrapping_sub(self.since.get()) > limit.get()) else {

@@ -255,13 +255,14 @@ impl Connection {
         let sent = self.sent - before;
         front.sent_bytes.set(front.sent_bytes.get() + sent as u64);
         if is_blocked {
-            conn.deadline.enter(Phase::Writing, front.second.get());
+            let phase = if self.session.calls.watching.all.is_empty() { Phase::Writing } else { Phase::WritingEvents };
+            conn.deadline.enter(phase, front.second.get());
             conn.deadline.sent(sent);
             if conn.deadline.overdue().is_some() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         } else {
-            if conn.deadline.phase() == Phase::Writing {
+            if conn.deadline.is_writing() {
                 conn.deadline.serve();
             }
             self.out.clear();

@@ -10,7 +10,6 @@ use super::table::ConnectionHandle;
 use crate::config::Timeouts;
 use crate::metrics;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::net::deadlines::Phase;
 
 /// The unit of all time limits.
 const STEP: Duration = Duration::from_secs(1);
@@ -70,7 +69,7 @@ async fn free_memory(front: &Frontend, second: u32) {
     wake_where(front, |conn| {
         let (is_unsent, is_unread) = (conn.requests.share.tick(second), conn.responses.share.tick(second));
         // The transport rejects stalled requests, but it doesn't run while the socket accepts nothing.
-        if (is_unread || (is_unsent && conn.deadline.phase() == Phase::Writing)) && conn.deadline.overdue().is_none() {
+        if (is_unread || (is_unsent && conn.deadline.is_writing())) && conn.deadline.overdue().is_none() {
             metrics::add(&metrics.answers_refused, 1);
             conn.deadline.end();
         }
