@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
-use ringd_testkit::v3::{put_request, watch_request};
+use ringd_testkit::v3::{delete_request, put_request, txn_request, watch_request};
 use ringd_testkit::{Client, wait_for, wait_until};
 
 use super::replacement::Program::Ringd;
@@ -169,6 +169,23 @@ fn signed_tokens_and_users_of_the_v2_api_work_in_a_trial() {
     if cluster.etcd.minor < 6 {
         check_v2_users(&cluster);
     }
+}
+
+#[test]
+fn etcd_applies_a_transaction_with_a_reversed_range_that_ringd_has_acknowledged() {
+    let mut cluster = Replacement::pair();
+    cluster.start_etcd();
+    cluster.add_al();
+    let perm = Permission { perm_type: PermissionType::ReadWrite.into(), key: "j".into(), range_end: "k".into() };
+    cluster.call(0, &AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(perm) });
+    cluster.hand_over_to(0);
+    cluster.enable_auth();
+    cluster.replace(1, Ringd);
+
+    let reversed = RequestOpKind::RequestDeleteRange(delete_request("j5", "a"));
+    let txn = txn_request([reversed, RequestOpKind::RequestPut(put_request("job", "done"))]);
+    cluster.decide::<()>(1, Method::Txn, &cluster.token(1, "al", "al"), &txn).expect("a transaction");
+    assert_eq!(cluster.get(0, "job").as_deref(), Some("done"));
 }
 
 /// An old etcd on member 0 prevents the first start of ringd on member 1, unless it answers too late.

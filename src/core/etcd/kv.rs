@@ -3,7 +3,7 @@
 use ringd_storage::payload::protobuf::{
     FieldValue, Malformed, number_tag, push_bytes, push_message, push_nested, push_number, push_varint,
 };
-use ringd_storage::payload::v3::{Compare, DeleteRange, Op, Operand, Put, Range, Txn};
+use ringd_storage::payload::v3::{Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Txn};
 
 use super::fields::{fields, push_field};
 use crate::v3::request::{COMPARE_RANGE_END, Meaningless, ORDERS, RELATIONS, Rules, TARGETS};
@@ -34,6 +34,26 @@ fn number_of<T: PartialEq>(values: &[T], value: &T) -> u64 {
     values.iter().position(|known| known == value).expect("the list is complete") as u64
 }
 
+/// Whether a range ends before its start. Whether etcd permits such a range depends on the shape of its tree of permissions.
+fn is_reversed(range: &KeyRange<'_>) -> bool {
+    !range.is_one() && range.limit().is_some_and(|limit| limit < range.key)
+}
+
+pub(super) fn has_reversed_range(txn: &Txn<'_>) -> bool {
+    let is_in_operation = |operation: &Op<'_>| match operation {
+        Op::Range(Range { range, .. }) | Op::DeleteRange(DeleteRange { range, .. }) => is_reversed(range),
+        Op::Txn(nested) => has_reversed_range(nested),
+        Op::Put(_) => false,
+    };
+    txn.compares.iter().any(|compare| is_reversed(&compare.range))
+        || txn.success.iter().chain(&txn.failure).any(is_in_operation)
+}
+
+/// A reversed range becomes the empty range at its start. For that range, both etcd and ringd require the permission for the start.
+fn end_of<'a>(range: &KeyRange<'a>) -> &'a [u8] {
+    if is_reversed(range) { range.key } else { range.end }
+}
+
 pub(super) fn push_put(out: &mut Vec<u8>, field: u8, put: &Put<'_>) {
     push_nested(out, field, put.key.len() + put.value.len(), |out| {
         push_bytes(out, 1, put.key);
@@ -48,7 +68,7 @@ pub(super) fn push_put(out: &mut Vec<u8>, field: u8, put: &Put<'_>) {
 pub(super) fn push_delete(out: &mut Vec<u8>, field: u8, delete: &DeleteRange<'_>) {
     push_nested(out, field, 0, |out| {
         push_bytes(out, 1, delete.range.key);
-        push_bytes(out, 2, delete.range.end);
+        push_bytes(out, 2, end_of(&delete.range));
         push_number(out, 3, delete.prev_kv.into());
     });
 }
@@ -56,7 +76,7 @@ pub(super) fn push_delete(out: &mut Vec<u8>, field: u8, delete: &DeleteRange<'_>
 fn push_range(out: &mut Vec<u8>, field: u8, range: &Range<'_>) {
     push_nested(out, field, 0, |out| {
         push_bytes(out, 1, range.range.key);
-        push_bytes(out, 2, range.range.end);
+        push_bytes(out, 2, end_of(&range.range));
         push_number(out, 3, range.limit.cast_unsigned());
         push_number(out, 4, range.revision.cast_unsigned());
         push_number(out, 5, number_of(&ORDERS, &range.order));
@@ -91,7 +111,7 @@ fn push_compare(out: &mut Vec<u8>, field: u8, compare: &Compare<'_>) {
             push_varint(out, number.cast_unsigned());
         }
         if !compare.range.is_one() {
-            push_field(out, COMPARE_RANGE_END, |out| out.extend_from_slice(compare.range.end));
+            push_field(out, COMPARE_RANGE_END, |out| out.extend_from_slice(end_of(&compare.range)));
         }
     });
 }

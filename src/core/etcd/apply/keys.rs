@@ -9,6 +9,7 @@ use ringd_storage::payload::v3::{Op, Txn, Write};
 use ringd_storage::payload::v3_auth::By;
 
 use super::{Envelope, Progress};
+use crate::etcd::kv::has_reversed_range;
 use crate::outcome::{ProposalFailure, ProposalOutcome};
 use crate::state::machine::Machine;
 use crate::v3::Rejection;
@@ -84,6 +85,11 @@ impl Machine {
     }
 
     fn check_permissions(&mut self, write: &Write<'_>, by: By<'_>, envelope: &Envelope<'_>) -> Result<(), Rejection> {
+        let is_restricted = self.mvcc.authorize_as_etcd(by, AccessRequest::Root).is_err();
+        if is_restricted && matches!(write, Write::Txn(txn) if has_reversed_range(txn)) {
+            self.etcd.disputed = envelope.index;
+        }
+
         let verdict = self.mvcc.authorize_as_etcd(by, AccessRequest::Write(write));
         if verdict.is_ok() || self.ignores_permissions(envelope) {
             return Ok(());

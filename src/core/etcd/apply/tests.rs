@@ -148,6 +148,32 @@ fn a_failing_read_prevents_writes_since_3_7() {
 }
 
 #[test]
+fn a_reversed_range_is_never_proposed_and_is_disputed_if_etcd_proposes_it() {
+    let mut trial = Trial::new(EtcdVersion::V3_7);
+    trial.enable_auth();
+    trial.change(Change::AddUser { name: "al", password_hash: None });
+    trial.change(Change::AddRole { name: "r" });
+    trial.change(Change::GrantRole { user: "al", role: "r" });
+    let permission = PermissionRecord { access: Access::ReadWrite, key: b"a", end: b"z" };
+    let revision = AuthRevision::new(trial.change(Change::GrantPermission { role: "r", permission }));
+
+    let delete = |end| {
+        let delete = Op::DeleteRange(DeleteRange { range: KeyRange { key: b"middle", end }, prev_kv: false });
+        Command::V3By { by: By { user: "al", revision }, write: Write::Txn(txn([delete, PUT])) }
+    };
+    trial.v3(delete(b"before")).unwrap();
+    assert_eq!(trial.0.machine.etcd.disputed, RaftIndex::ZERO);
+
+    let id = ProposalId { origin: MemberId::new(2), seq: 1 };
+    let proposal = Proposal { id, at: UnixNanos::new(1), command: delete(b"theend") };
+    let mut data = encode_proposal(&proposal, b"", EtcdVersion::V3_7).unwrap();
+    let end = memchr::memmem::find(&data, b"theend").unwrap();
+    data[end..][..6].copy_from_slice(b"before");
+    trial.0.apply(&Entry { index: 2, term: 1, data: data.into(), ..Entry::default() }).unwrap();
+    assert_eq!((trial.0.machine.mvcc.revision(), trial.0.machine.etcd.disputed), (Revision::new(3), RaftIndex::new(2)));
+}
+
+#[test]
 fn a_nested_put_without_space_is_disputed() {
     for (version, rejection) in [(EtcdVersion::V3_5, None), (EtcdVersion::V3_7, Some(Rejection::NoSpace))] {
         let mut trial = Trial::new(version);
