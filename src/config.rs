@@ -222,8 +222,8 @@ impl SettingValues {
         };
         let initial_cluster = self.initial_cluster(&name, &initial_advertise_peer_urls)?;
 
-        let request_bytes_max = self.nonzero(flag!("max-request-bytes"));
-        let request_bytes_max = self.limit_request(flag!("max-request-bytes"), request_bytes_max);
+        let etcd_request_bytes_max = self.nonzero(flag!("max-request-bytes"));
+        let request_bytes_max = self.limit_request(flag!("max-request-bytes"), etcd_request_bytes_max);
         let limits = self.limits(request_bytes_max)?;
 
         let log = self.log()?;
@@ -272,6 +272,7 @@ impl SettingValues {
             rejoin: self.bool(flag!("ringd-rejoin")),
             slow_leader_handover: self.bool(flag!("ringd-slow-leader-handover")),
             skip_unreadable_entries: self.bool(flag!("ringd-skip-unreadable-entries")),
+            etcd_request_bytes_max,
             allow_old_etcd: self.bool(flag!("ringd-allow-old-etcd")),
             is_takeover_manual: self.has(choice!("ringd-takeover", "manual")),
             comparison: self.comparison(features),

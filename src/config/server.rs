@@ -69,6 +69,8 @@ pub struct Config {
     pub slow_leader_handover: bool,
     /// `--ringd-skip-unreadable-entries`.
     pub skip_unreadable_entries: bool,
+    /// `--max-request-bytes` as it was given, which is the limit of etcd members with the same flags.
+    pub etcd_request_bytes_max: u64,
     /// `--ringd-allow-old-etcd`.
     pub allow_old_etcd: bool,
     /// `--ringd-takeover manual`.

@@ -17,6 +17,9 @@ use crate::wire::peer_frame::FRAME_BYTES_MAX;
 /// Maximum size of a message. It is the same as between ringd members, which pass the entries on.
 pub const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX;
 const NUMBER_BYTES: usize = 8;
+const TOO_LONG: Malformed = Malformed(
+    "a message is too long: if etcd has a --max-request-bytes above 60 MiB, start etcd again on this member, and lower that limit on all members",
+);
 
 const ITEM_KEEP_ALIVE: u8 = 0;
 const ITEM_SHORT_APPEND: u8 = 1;
@@ -79,7 +82,7 @@ pub fn push_snapshot(out: &mut Vec<u8>, message: &PeerMessage, snapshot: &[u8]) 
 pub fn take_sized(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Malformed> {
     let Some(length) = buffer.first_chunk().copied().map(u64::from_be_bytes) else { return Ok(None) };
     let length = usize::try_from(length).ok().filter(|length| *length <= bytes_max);
-    let length = length.ok_or(Malformed("a message is too long"))?;
+    let length = length.ok_or(TOO_LONG)?;
     if buffer.len() - NUMBER_BYTES < length {
         return Ok(None);
     }

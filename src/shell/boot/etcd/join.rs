@@ -64,9 +64,10 @@ pub(super) fn check(config: &Config, first_start: &FirstStart) -> Result<(), Sta
     if members.iter().any(|member| member.id == identity.member && !member.client_urls.is_empty()) {
         return Err(StartError::Config(bootstrap::already_bootstrapped(config, identity.member, members)));
     }
-    refusals::check(
-        [refusals::of_cluster(etcd.version, etcd.is_downgrading), refusals::of_settings(config, true)].concat(),
-    )
+    let mut reasons = refusals::of_cluster(etcd.version, etcd.is_downgrading);
+    reasons.extend(refusals::of_settings(config, true));
+    reasons.extend(refusals::of_request_limit(config));
+    refusals::check(reasons)
 }
 
 /// Asks for the members again if this member was stopped before its log had the entry that adds it.

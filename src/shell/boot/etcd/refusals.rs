@@ -7,6 +7,7 @@ use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::payload::origin::EtcdVersion;
 
 use super::survey::Survey;
+use crate::config::REQUEST_BYTES_MAX;
 use crate::config::server::Config;
 use crate::core::etcd::checks::{Check, Facts, Finding, Need, disk_needs};
 use crate::shell::boot::StartError;
@@ -60,6 +61,9 @@ pub fn of_directory(config: &Config, survey: &Survey) -> Vec<String> {
     let is_trial = !takes_over(config, survey);
     let mut reasons = [of_cluster(survey.version, survey.is_downgrading), of_settings(config, is_trial)].concat();
 
+    if is_trial && !survey.is_alone() && !survey.is_restart {
+        reasons.extend(of_request_limit(config));
+    }
     if let Some((index, why)) = &survey.unknown_entry {
         reasons.push(format!(
             "ringd can't apply entry {index} of etcd's log ({why}): start etcd again, write a key, and stop etcd with SIGTERM, \
@@ -117,6 +121,17 @@ pub fn of_settings(config: &Config, is_trial: bool) -> Vec<String> {
     reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }
 
+/// The reason against a first start beside etcd members, if they may commit entries that ringd can't store.
+pub fn of_request_limit(config: &Config) -> Option<String> {
+    let bytes = config.etcd_request_bytes_max;
+    (bytes > REQUEST_BYTES_MAX).then(|| {
+        format!(
+            "--max-request-bytes is {bytes}, but ringd can't follow etcd after a write of more than {REQUEST_BYTES_MAX} bytes: \
+             first restart all members with --max-request-bytes={REQUEST_BYTES_MAX} or less"
+        )
+    })
+}
+
 /// Fails if there is any reason.
 pub fn check(reasons: impl IntoIterator<Item = String>) -> Result<(), StartError> {
     let reasons = Vec::from_iter(reasons);
@@ -150,6 +165,21 @@ mod tests {
         assert_eq!(["0.0", "3.0", "3.4", "3.5", "3.6", "3.7"].map(reason).concat(), "");
         assert!(["2.3", "3.3"].map(reason).iter().all(|text| text.contains("upgrade all members")));
         assert!(["3.8", "3.40", "4.0"].map(reason).iter().all(|text| text.contains("a newer ringd")));
+    }
+
+    #[test]
+    fn a_trial_beside_etcd_does_not_begin_with_a_larger_request_limit() {
+        let reason = |bytes: u64, survey: &Survey| {
+            let config = Config::parse([format!("--max-request-bytes={bytes}").into()], [], |_| Err(String::new()));
+            of_directory(&config.unwrap(), survey).concat()
+        };
+        let mut survey = Survey::default();
+        assert_eq!(reason(60 * MIB, &survey), "");
+        assert!(reason(100 * MIB, &survey).ends_with("--max-request-bytes=62914560 or less"));
+        assert_eq!(reason(100 * MIB, &Survey { is_restart: true, ..Survey::default() }), "");
+
+        survey.logged.voters.insert(survey.own);
+        assert_eq!(reason(100 * MIB, &survey), "", "a single member follows nobody");
     }
 
     #[test]

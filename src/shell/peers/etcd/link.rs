@@ -109,7 +109,7 @@ async fn pull(
     let own = streams.member.node.borrow().config().id;
     let (mut decoder, mut inbox) = (StreamDecoder::new(kind, peer.id, own), BytesMut::new());
     let damaged = |error| {
-        tracing::error!("closed the stream from peer {}, which is damaged: {error}", peer.id);
+        tracing::error!("closed the stream from peer {}, which can't be read: {error}", peer.id);
         metrics::add(&peer.metrics.received_failures, 1);
         invalid(error)
     };
