@@ -75,3 +75,14 @@ fn a_stream_of_the_current_state_survives_a_compaction() {
     let kvs = streamed_keys(&stream);
     assert!(kvs.len() == keys.len() && kvs.iter().all(|kv| kv.value == [b'v'; 300]));
 }
+
+#[test]
+fn a_compaction_at_revision_0_succeeds_before_the_first_real_one() {
+    let (_instance, _server, client) = start(&[]);
+    let revision = client.put("key", "");
+    compact(&client, 0);
+    assert_eq!(client.call(&RangeRequest { revision: 1, ..range_request("key", "") }).expect("a read").count, 0);
+
+    compact(&client, revision);
+    assert_eq!(client.call(&CompactionRequest::default()).unwrap_err().code, "OUT_OF_RANGE");
+}

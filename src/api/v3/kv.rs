@@ -105,7 +105,7 @@ fn read_query(message: &[u8]) -> Result<RangeQuery<'_>, Status> {
     read_range::<ClientRules>(message).map(|(range, is_serializable)| RangeQuery { range, is_serializable })
 }
 
-/// Rejects requests whose meaning is undefined, although etcd accepts some of them.
+/// Rejects the requests without a meaning that etcd rejects before its log.
 struct ClientRules;
 
 impl Rules for ClientRules {
@@ -119,11 +119,8 @@ impl Rules for ClientRules {
     }
 
     fn check(part: Meaningless) -> Result<(), Status> {
-        let unknown = |what, number| Status::new(Code::InvalidArgument, format!("etcdserver: unknown {what} {number}"));
         Err(match part {
             Meaningless::Sort => status::INVALID_SORT,
-            Meaningless::Relation(number) => unknown("compare result", number),
-            Meaningless::CompareTarget(number) => unknown("compare target", number),
             // These are etcd's words for a missing operation.
             Meaningless::EmptyOperation => status::KEY_NOT_FOUND,
         })

@@ -24,7 +24,7 @@ pub enum AlarmCall {
     Get(Option<AlarmKind>),
     /// Activate or deactivate an alarm.
     Set { alarm: AlarmRecord, is_on: bool },
-    /// Deactivate an alarm without a kind, which changes nothing.
+    /// Activate or deactivate an alarm without a kind, which changes nothing.
     Nothing,
 }
 
@@ -44,8 +44,7 @@ pub fn alarm(message: &[u8]) -> Result<AlarmCall, Status> {
     let set = |kind| AlarmRecord { member: MemberId::new(request.member_id), kind };
     Ok(match (action, kind) {
         (AlarmAction::Get, kind) => AlarmCall::Get(kind),
-        (AlarmAction::Activate, None) => return Err(unknown()),
-        (AlarmAction::Deactivate, None) => AlarmCall::Nothing,
+        (_, None) => AlarmCall::Nothing,
         (action, Some(kind)) => AlarmCall::Set { alarm: set(kind), is_on: action == AlarmAction::Activate },
     })
 }

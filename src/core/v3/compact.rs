@@ -19,6 +19,11 @@ const COMPACT_STEP: usize = if cfg!(test) { 2 } else { 1024 };
 
 impl Mvcc {
     pub(super) fn compact(&mut self, revision: i64) -> Result<Response, Rejection> {
+        // Before the first compaction, etcd's compacted revision is -1.
+        if revision == 0 && self.compacted == Revision::ZERO {
+            return Ok(self.response(Body::Compact));
+        }
+
         let revision = Revision::new(u64::try_from(revision).unwrap_or_default());
         if revision <= self.compacted {
             return Err(Rejection::Compacted);

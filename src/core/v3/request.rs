@@ -24,8 +24,6 @@ const NO_KEYS: KeyRange<'static> = KeyRange { key: b"", end: b"" };
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaningless {
     Sort,
-    Relation(i32),
-    CompareTarget(i32),
     EmptyOperation,
 }
 
@@ -183,12 +181,7 @@ fn read_compare<R: Rules>(message: &[u8]) -> Result<Compare<'_>, R::Error> {
         (NO_KEYS, Some(Relation::Equal), 0, (0, FieldValue::Number(0)));
     R::read(message, |field, value| {
         match field {
-            1 => {
-                relation = value_of(&RELATIONS, value.choice()?);
-                if relation.is_none() {
-                    R::check(Meaningless::Relation(value.choice()?))?;
-                }
-            }
+            1 => relation = value_of(&RELATIONS, value.choice()?),
             2 => target = value.choice()?,
             3 => range.key = value.bytes()?,
             4 | 5 | 6 | 8 => operand = (field, FieldValue::Number(value.int()?.cast_unsigned())),
@@ -206,7 +199,7 @@ fn read_compare<R: Rules>(message: &[u8]) -> Result<Compare<'_>, R::Error> {
         2 => Some(Operand::ModRevision(number(6))),
         3 => Some(Operand::Value(operand.1.bytes().unwrap_or_default())),
         4 => Some(Operand::Lease(number(8))),
-        other => R::check(Meaningless::CompareTarget(other)).map(|()| None)?,
+        _ => None,
     };
 
     // In etcd, an unknown relation holds, except for the value of a missing key. An unknown target equals any operand.

@@ -139,7 +139,7 @@ fn alarms_and_hashes_are_read_and_written() {
         (1, 2, Some(AlarmCall::Set { alarm, is_on: true })),
         (2, 2, Some(AlarmCall::Set { alarm, is_on: false })),
         (2, 0, Some(AlarmCall::Nothing)),
-        (1, 0, None),
+        (1, 0, Some(AlarmCall::Nothing)),
         (3, 1, None),
         (1, 9, None),
     ] {

@@ -324,7 +324,7 @@ impl Model {
                 self.execute(succeeds, &plan, &mut state, &mut changes)
             }
             Write::Compact { revision } => {
-                if *revision <= self.compacted as i64 {
+                if *revision <= self.compacted as i64 && (*revision, self.compacted) != (0, 0) {
                     return Err(Rejection::Compacted);
                 }
                 if *revision > self.revision() as i64 {
