@@ -11,7 +11,6 @@ use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::etcd::wal_reader::{self, WalReader};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::parse_spare_name;
-use ringd_storage::snapshot::parse_snapshot_name;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 
@@ -72,6 +71,12 @@ fn assert_etcd_refuses(cluster: &mut Replacement, wal: &Path, snap: &Path) {
     assert_eq!(files(), before);
 }
 
+/// The index of the last snapshot that etcd has logged. etcd 3.8 writes no file for a snapshot.
+fn last_snapshot(log: &str) -> Option<u64> {
+    let line = log.lines().rfind(|line| line.contains("saved snapshot"))?;
+    serde_json::from_str::<serde_json::Value>(line).ok()?["snapshot-index"].as_u64()
+}
+
 #[test]
 fn a_trial_continues_a_torn_log_and_a_pending_database() {
     let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
@@ -87,12 +92,12 @@ fn a_trial_continues_a_torn_log_and_a_pending_database() {
     cluster.start(2, Etcd);
     wait_until("a snapshot after the copy of the database", || {
         cluster.put(2, "before", "1");
-        names(&snap).iter().filter_map(|name| parse_snapshot_name(name)).any(|marker| marker.index > old_index)
+        last_snapshot(&cluster.log(2)) > Some(old_index.get())
     });
     cluster.stop(2);
 
     // etcd has crashed after it had recorded a snapshot from the leader.
-    let pending = snap.join(format!("{:016x}.snap.db", read().snapshot.unwrap().marker.index.get()));
+    let pending = snap.join(format!("{:016x}.snap.db", last_snapshot(&cluster.log(2)).unwrap()));
     fs::rename(snap.join("db"), &pending).unwrap();
     fs::write(snap.join("db"), old_database).unwrap();
     tear(&wal);

@@ -11,7 +11,7 @@ use super::single::single_etcd;
 fn the_question_for_the_release_causes_no_warning_in_etcd() {
     let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
     cluster.start_etcd();
-    let expected = format!("{} is the lowest release", cluster.status(1).version);
+    let expected = format!("{} is the lowest release", cluster.release(1));
 
     let report = cluster.command_of(0, Ringd).arg("--check-config").output().expect("ringd runs");
     assert!(String::from_utf8_lossy(&report.stdout).contains(&expected), "{report:?}");
@@ -21,7 +21,7 @@ fn the_question_for_the_release_causes_no_warning_in_etcd() {
 }
 
 fn own_release(cluster: &Replacement) -> &'static str {
-    ["3.4.45", "3.5.33", "3.6.14", "3.7.1"][cluster.etcd.minor as usize - 4]
+    ["3.4.45", "3.5.33", "3.6.14", "3.7.1", "3.8.0"][cluster.etcd.minor as usize - 4]
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn the_patch_level_of_etcd_is_a_limit_only_while_etcd_serves_clients() {
     let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
     cluster.is_manual = true;
     cluster.start_etcd();
-    let of_etcd = cluster.status(0).version;
+    let of_etcd = cluster.release(0);
 
     cluster.members[2].ringd_flags.push(format!("--ringd-etcd-version=3.{}.0", cluster.etcd.minor));
     (0..3).for_each(|member| cluster.replace(member, Ringd));

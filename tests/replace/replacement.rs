@@ -368,6 +368,11 @@ impl Replacement {
         self.method(member, Method::Status, &())
     }
 
+    /// The version of a member without a suffix such as `-alpha.0`.
+    pub fn release(&self, member: usize) -> String {
+        self.status(member).version.split('-').take(1).collect()
+    }
+
     /// The ID of a running member.
     pub fn id(&self, member: usize) -> u64 {
         self.status(member).header.expect("a header").member_id

@@ -17,7 +17,7 @@ fn endpoint_status(cluster: &Replacement, member: usize) -> String {
 fn each_stage_is_shown_to_the_operator() {
     let mut cluster = Replacement::new(3, &[]);
     cluster.start_etcd();
-    let etcd_version = cluster.status(0).version;
+    let etcd_version = cluster.release(0);
 
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(0, Stage::Trial);

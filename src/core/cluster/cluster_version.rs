@@ -25,6 +25,7 @@ pub(crate) const fn of_etcd(version: EtcdVersion) -> &'static str {
         EtcdVersion::V3_5 => "3.5.0",
         EtcdVersion::V3_6 => "3.6.0",
         EtcdVersion::V3_7 => "3.7.0",
+        EtcdVersion::V3_8 => "3.8.0",
         _ => "",
     }
 }

@@ -21,6 +21,8 @@ impl EtcdVersion {
     pub const V3_5: Self = Self { major: 3, minor: 5 };
     pub const V3_6: Self = Self { major: 3, minor: 6 };
     pub const V3_7: Self = Self { major: 3, minor: 7 };
+    #[doc(hidden)]
+    pub const V3_8: Self = Self { major: 3, minor: 8 };
 
     /// Parses a text such as `3.5` or `3.5.21`. The patch level is ignored.
     #[must_use]

@@ -117,7 +117,7 @@ impl V2State<'_> {
 
     fn set_version(&mut self, text: &str, at: UnixNanos) -> Result<(), String> {
         self.store.bump(at);
-        let version = EtcdVersion::parse(text).filter(|version| *version <= EtcdVersion::V3_7);
+        let version = EtcdVersion::parse(text).filter(|version| *version <= EtcdVersion::V3_8);
         let version =
             version.ok_or_else(|| format!("the cluster has the version {text:?}, which this ringd doesn't know"))?;
 

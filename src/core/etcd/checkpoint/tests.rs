@@ -158,7 +158,7 @@ fn the_voters_in_a_database_only_count_after_a_change_of_the_members() {
 
 #[test]
 fn a_checkpoint_has_the_state_of_its_start() {
-    for version in [EtcdVersion::V3_4, EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7] {
+    for version in [EtcdVersion::V3_4, EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7, EtcdVersion::V3_8] {
         let (mut machine, mut round) = (example(version), 0);
         let expected = summary(&mut machine);
 

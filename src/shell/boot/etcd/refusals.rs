@@ -13,7 +13,7 @@ use crate::core::etcd::checks::{Check, Facts, Finding, Need, disk_needs};
 use crate::shell::boot::StartError;
 use crate::shell::memory::size::MemorySize;
 
-const VERSIONS: RangeInclusive<EtcdVersion> = EtcdVersion::V3_4..=EtcdVersion::V3_7;
+const VERSIONS: RangeInclusive<EtcdVersion> = EtcdVersion::V3_4..=EtcdVersion::V3_8;
 /// A new or restored cluster has these versions until its leader has reached all members.
 pub const UNDECIDED: [EtcdVersion; 2] = [EtcdVersion { major: 0, minor: 0 }, EtcdVersion { major: 3, minor: 0 }];
 
@@ -162,9 +162,9 @@ mod tests {
     #[test]
     fn only_known_and_undecided_versions_are_accepted() {
         let reason = |version| of_cluster(EtcdVersion::parse(version).unwrap(), false).concat();
-        assert_eq!(["0.0", "3.0", "3.4", "3.5", "3.6", "3.7"].map(reason).concat(), "");
+        assert_eq!(["0.0", "3.0", "3.4", "3.5", "3.6", "3.7", "3.8"].map(reason).concat(), "");
         assert!(["2.3", "3.3"].map(reason).iter().all(|text| text.contains("upgrade all members")));
-        assert!(["3.8", "3.40", "4.0"].map(reason).iter().all(|text| text.contains("a newer ringd")));
+        assert!(["3.9", "3.40", "4.0"].map(reason).iter().all(|text| text.contains("a newer ringd")));
     }
 
     #[test]
