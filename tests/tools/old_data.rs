@@ -102,7 +102,7 @@ fn ringwal(command: &str, data: &Path) -> Value {
 #[test]
 fn data_of_released_versions_can_be_read_and_extended() {
     // The format level with the versions of the log and of the newest snapshot.
-    for (level, wal, snapshot) in [(1, 1, 1), (2, 2, 2), (3, 2, 4), (4, 2, 6), (5, 2, 8), (6, 2, 10)] {
+    for (level, wal, snapshot) in [(1, 1, 1), (2, 2, 2), (3, 2, 4), (4, 2, 6), (5, 2, 8), (6, 2, 10), (7, 2, 12)] {
         let scratch = scratch();
         let name = format!("storage/testdata/stored/format_level_{level}.tar.gz");
         unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(name), scratch.path());
