@@ -13,6 +13,18 @@ fn endpoint_status(cluster: &Replacement, member: usize) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
+/// Checks the commands that etcd lacks, while the first of the endpoints runs etcd and member 0 runs ringd.
+fn check_commands_find_ringd(cluster: &Replacement) {
+    cluster.put(0, "/key", "in the trial");
+    let ringd = format!("--endpoints={}", cluster.members[0].tls_url);
+    let commands =
+        [(["log", "/key"], "in the trial"), (["top", "--once"], "m2"), (["takeover", "--dry-run"], "majority")];
+    for ([command, argument], expected) in commands {
+        let output = cluster.ctl(1, &[&ringd, command, argument]);
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}
+
 #[test]
 fn each_stage_is_shown_to_the_operator() {
     let mut cluster = Replacement::new(3, &[]);
@@ -27,6 +39,7 @@ fn each_stage_is_shown_to_the_operator() {
     wait_until("the etcd member in the metrics", || cluster.metric(0, &etcd_member) == 1.0);
     assert!(endpoint_status(&cluster, 0).ends_with(", trial (way back open)\n"));
     assert!(!endpoint_status(&cluster, 1).contains("way back"));
+    check_commands_find_ringd(&cluster);
 
     // To clients and operators' tools, the member is a healthy etcd of the same version as the others.
     wait_for("etcd's version", || {

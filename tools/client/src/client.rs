@@ -391,7 +391,7 @@ impl Client {
             return Err(ClientError::NoEndpoints);
         }
 
-        let mut failures = Vec::new();
+        let (mut failures, mut of_etcd) = (Vec::new(), None);
         for endpoint in self.roster.order(self.begun.elapsed()) {
             announce(&endpoint);
             let (failure, health, may_have_acted) = match self.attempt(&endpoint, call, limits) {
@@ -399,6 +399,11 @@ impl Client {
                     let said = Said::from(&response);
                     let may_have_acted = !(said.reason.contains(NO_LEADER) || said.reason.contains(REFUSED));
                     (Failure::Server(said), Health::Unavailable, may_have_acted)
+                }
+                // In a trial, another member may run ringd.
+                Ok(response) if response.is_unknown_to_etcd() => {
+                    of_etcd.get_or_insert(response);
+                    continue;
                 }
                 Ok(response) => {
                     self.roster.use_member(&endpoint);
@@ -410,7 +415,7 @@ impl Client {
                 }
                 Err(ExchangeError::DeadlinePassed) => {
                     self.report(&endpoint, Health::Silent);
-                    return Err(ClientError::Deadline(failures));
+                    return of_etcd.filter(|_| call.may_repeat()).ok_or(ClientError::Deadline(failures));
                 }
                 Err(ExchangeError::Failed { failure, may_have_acted }) => {
                     (failure, Health::Unreachable, may_have_acted)
@@ -420,10 +425,10 @@ impl Client {
             self.report(&endpoint, health);
             failures.push(failure);
             if may_have_acted && !call.may_repeat() {
-                break;
+                return Err(ClientError::Unavailable(failures));
             }
         }
-        Err(ClientError::Unavailable(failures))
+        of_etcd.ok_or(ClientError::Unavailable(failures))
     }
 
     fn report(&mut self, endpoint: &Endpoint, health: Health) {

@@ -46,7 +46,16 @@ pub struct HttpResponse {
     pub reason: Option<String>,
     /// The `Location` header.
     pub location: Option<String>,
+    /// Whether the `Server` header names ringd.
+    pub is_from_ringd: bool,
     pub body: Vec<u8>,
+}
+
+impl HttpResponse {
+    /// Whether another server than ringd doesn't know the path. The errors of etcd's own APIs are JSON.
+    pub fn is_unknown_to_etcd(&self) -> bool {
+        self.status == 404 && !self.is_from_ringd && !self.body.starts_with(b"{")
+    }
 }
 
 impl From<&HttpResponse> for Said {
@@ -161,6 +170,7 @@ struct ResponseHead {
     etcd_index: u64,
     reason: Option<String>,
     location: Option<String>,
+    is_from_ringd: bool,
     body_length: BodyLength,
     closes: bool,
 }
@@ -365,13 +375,22 @@ impl HttpConnection {
             keeps => keeps? && !head.closes,
         };
         self.reused = true;
-        let ResponseHead { status, etcd_index, reason, location, .. } = head;
-        Ok((HttpResponse { endpoint: self.endpoint.to_string(), status, etcd_index, reason, location, body }, keeps))
+        let ResponseHead { status, etcd_index, reason, location, is_from_ringd, .. } = head;
+        let endpoint = self.endpoint.to_string();
+        Ok((HttpResponse { endpoint, status, etcd_index, reason, location, is_from_ringd, body }, keeps))
     }
 
     fn empty_response(&self, etcd_index: u64) -> HttpResponse {
         let endpoint = self.endpoint.to_string();
-        HttpResponse { endpoint, status: 200, etcd_index, reason: None, location: None, body: Vec::new() }
+        HttpResponse {
+            endpoint,
+            status: 200,
+            etcd_index,
+            reason: None,
+            location: None,
+            is_from_ringd: false,
+            body: Vec::new(),
+        }
     }
 
     /// Sends a request. If the deadline passes, the error is a timeout.
@@ -479,6 +498,7 @@ impl HttpConnection {
                 etcd_index: 0,
                 reason: None,
                 location: None,
+                is_from_ringd: false,
                 body_length: BodyLength::UntilClose,
                 closes: parsed.version == Some(0),
             };
@@ -495,6 +515,7 @@ impl HttpConnection {
                     "connection" => head.closes |= value.eq_ignore_ascii_case("close"),
                     "x-ringd-reason" => head.reason = Some(value.to_owned()),
                     "location" => head.location = Some(value.to_owned()),
+                    "server" => head.is_from_ringd = value.starts_with("ringd/"),
                     "x-etcd-index" => head.etcd_index = value.parse().unwrap_or(0),
                     _ => {}
                 }

@@ -16,8 +16,8 @@ pub const FLAGS: &[FlagSpec] = &[
 
 pub const DESCRIPTION: &str = "\
 Runs the checks of a trial on all members, and shows the results. If they pass, ringd takes over, after
-which etcd can't start on any member. This can't be undone. The command needs root, and the endpoint of
-a member that runs ringd. It fails if a check fails, also with --dry-run.";
+which etcd can't start on any member. This can't be undone. The command needs root, and one of the
+endpoints must run ringd. It fails if a check fails, also with --dry-run.";
 
 /// Returns an error message if a check fails.
 pub fn run(
