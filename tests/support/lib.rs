@@ -21,6 +21,7 @@ pub mod kubernetes;
 mod links;
 pub mod load;
 mod loop_disk;
+pub mod messages;
 pub mod net;
 pub mod openssl;
 mod output;

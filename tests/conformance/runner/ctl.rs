@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use ringd_testkit::messages::readable;
+
 use super::context::Context;
-use super::http::readable;
 use super::is_named;
 use super::matching::Mismatch;
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringd_testkit::messages::readable;
 use ringd_testkit::{Client, HttpResponse};
 
 /// How long a request in the background waits for the connection, and for further bytes.
@@ -20,16 +21,6 @@ pub struct Request {
     pub path: String,
     pub headers: Vec<(String, String)>,
     pub body: Option<Vec<u8>>,
-}
-
-/// Bytes as text. Bytes that aren't UTF-8 appear as `\xNN`.
-pub fn readable(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        chunk.invalid().iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
-    }
-    text
 }
 
 pub fn connect(host_port: &str, timeout: Duration) -> io::Result<Client> {

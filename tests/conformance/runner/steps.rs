@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::messages::readable;
 use ringd_testkit::{Client, HttpResponse, scratch, wait_until};
 use serde_json::{Value, json};
 
 use super::context::{Context, Target};
 use super::ctl::{self, CtlOutput, CtlProcess};
-use super::http::{BackgroundRequest, Request, connect, readable};
+use super::http::{BackgroundRequest, Request, connect};
 use super::matching::{CheckResult, Mismatch, check, differ, short};
 
 /// Default time limits, in seconds.
