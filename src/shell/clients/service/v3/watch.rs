@@ -225,6 +225,9 @@ impl WatchStream<'_> {
     /// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
     fn process(&mut self, message: &[u8], is_current: bool) -> bool {
         match watch::parse_request(message) {
+            Ok(Some(WatchCommand::Create(wanted))) if wanted.request.start_revision < 0 => {
+                self.send_status(&WatchStatus::rejected(&status::COMPACTED.message));
+            }
             Ok(Some(WatchCommand::Create(wanted))) => {
                 match permissions::check_new_watch(self.calls, self.id, wanted.request.range) {
                     Ok(()) => self.create(&wanted),
@@ -249,9 +252,6 @@ impl WatchStream<'_> {
     }
 
     fn create(&mut self, wanted: &CreateWatch<'_>) {
-        if wanted.request.start_revision < 0 {
-            return self.send_status(&WatchStatus::rejected(&status::COMPACTED.message));
-        }
         if wanted.id != 0 && self.watches.all.contains_key(&wanted.id) {
             return self.send_status(&WatchStatus::rejected(watch::DUPLICATE_ID));
         }
