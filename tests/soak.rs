@@ -34,6 +34,10 @@ pub mod crash {
     mod common;
 }
 
+pub mod differential {
+    pub mod run;
+}
+
 pub mod grpc {
     pub mod common;
 }
@@ -63,6 +67,7 @@ mod soak_parts {
         mod rounds;
     }
     mod console;
+    mod differential;
     mod disks {
         mod file_systems;
         mod io_errors;

@@ -64,6 +64,12 @@ pub mod crash {
     mod syncs;
 }
 
+pub mod differential {
+    pub mod run;
+
+    mod fixed;
+}
+
 pub mod grpc {
     pub mod common;
 
