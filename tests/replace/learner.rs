@@ -35,6 +35,8 @@ fn start_trial() -> Replacement {
 #[test]
 fn a_learner_confirms_checkpoints_and_raises_no_alert() {
     let mut cluster = start_trial();
+    // From 3.5.5 on, etcd returns the hash of this compaction if it is asked for its newest one.
+    cluster.call_once(0, &CompactionRequest { revision: 0, physical: true }, "compacted");
     let revision = cluster.put(0, "later", "1");
     cluster.method::<()>(0, Method::Defragment, &());
     cluster.wait_for_log(0, &format!("at revision {revision}"));

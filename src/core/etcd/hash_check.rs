@@ -8,6 +8,7 @@
 //! running, in which case etcd would read its database instead.
 
 use ringd_storage::etcd::notes::EtcdRelease;
+use ringd_storage::etcd::schema::bucket;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use ringd_storage::payload::origin::EtcdVersion;
 use serde_json::Value;
@@ -47,6 +48,15 @@ impl EtcdHash {
             revision: Revision::new(number(&json["header"]["revision"]).filter(|revision| *revision > 0)?),
             compacted: Revision::new(number(&json["compact_revision"])?),
         })
+    }
+
+    /// Whether this is the stored hash of a compaction at revision 0. etcd returns that hash in place of the newest one, because
+    /// requests name both with a zero. It has no versions, although there were writes and no compaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_revision_zero(&self) -> bool {
+        let is_empty = self.hash == crc32c::crc32c(bucket::KEY.as_bytes());
+        is_empty && self.compacted == Revision::ZERO && self.revision > Revision::new(1)
     }
 
     /// Starts this member's hash at the same revision, or at its newest one if it lacks that. `None` after a later compaction.

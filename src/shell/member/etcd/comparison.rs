@@ -209,13 +209,26 @@ impl Comparer {
     }
 
     async fn ask_stored(&self, peer: &Peer, compaction: Revision) -> io::Result<EtcdHash> {
-        let (mut stream, request) = self.prepare(peer, &format!(r#"{{"revision":{compaction}}}"#)).await?;
+        let (mut stream, request) = self.prepare(peer, compaction).await?;
         exchange(&mut stream, &request).await
     }
 
-    /// Requests etcd's hash at its newest revision. A voter has no time limit, because etcd wouldn't stop its scan.
     async fn ask_newest(&mut self, peer: &Peer) -> io::Result<EtcdHash> {
-        let (mut stream, request) = transfer::limited(TIMEOUT, self.prepare(peer, "{}")).await?;
+        let newest = self.ask_scan(peer, Revision::ZERO).await?;
+        if !newest.is_of_revision_zero() {
+            return Ok(newest);
+        }
+
+        // The response has etcd's current revision, which may be a later one.
+        let mut named = self.ask_scan(peer, newest.revision).await?;
+        named.revision = newest.revision;
+        Ok(named)
+    }
+
+    /// Lets etcd compute its hash at a revision, or with zero at its newest one. A voter has no time limit, because etcd wouldn't stop
+    /// its scan.
+    async fn ask_scan(&mut self, peer: &Peer, revision: Revision) -> io::Result<EtcdHash> {
+        let (mut stream, request) = transfer::limited(TIMEOUT, self.prepare(peer, revision)).await?;
         let disconnected = async {
             while peer.runs_etcd() {
                 Timer::new(CATCH_UP_POLL).await;
@@ -234,11 +247,12 @@ impl Comparer {
         hash
     }
 
-    async fn prepare(&self, peer: &Peer, body: &str) -> io::Result<(Stream, Vec<u8>)> {
+    async fn prepare(&self, peer: &Peer, revision: Revision) -> io::Result<(Stream, Vec<u8>)> {
         let url = peer
             .url(self.failures / self.etcd_members().len().max(1))
             .ok_or_else(|| io::Error::other("it has no peer URL"))?;
         let cluster = self.member.node.borrow().config().cluster;
+        let body = format!(r#"{{"revision":{revision}}}"#);
         let request = http_client::render_request(&url, "GET", "/members/hashkv", cluster, body.as_bytes());
         Ok((dial::reach(&self.tls, &url).await?, request))
     }
