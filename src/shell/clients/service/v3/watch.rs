@@ -44,7 +44,8 @@ const TOO_MANY_WATCHES: &str = "etcdserver: too many requests: cancel other watc
 pub struct Watches {
     /// The search for an unused ID starts here.
     next_id: i64,
-    all: BTreeMap<i64, Watch>,
+    /// Boxed, because a node of the map has room for eleven watches, and most streams have one.
+    all: BTreeMap<i64, Box<Watch>>,
     /// Watchers whose events wait for the client's flow-control window.
     pub without_window: Vec<WatcherId>,
     /// The watch whose last response was a fragment. Clients append the next response of the stream to a fragment, so
@@ -283,7 +284,7 @@ impl WatchStream<'_> {
             partial_memory: self.calls.reserve_response(0),
             progress_due,
         };
-        self.watches.all.insert(watch_id, watch);
+        self.watches.all.insert(watch_id, Box::new(watch));
         self.calls.watching.all.insert(watcher, (self.id, watch_id));
 
         if wanted.progress_notify {
