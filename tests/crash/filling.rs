@@ -7,23 +7,41 @@ use ringd_testkit::disk::{run, text};
 use ringd_testkit::{Instance, LoopDisk, Server, wait_for, wait_until};
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Fills the disk with one file and returns its path.
-pub fn fill(disk: &LoopDisk) -> PathBuf {
-    let path = disk.mount.join("filler");
-    let file = File::create(&path).expect("a filler");
-    let (mut end, mut piece) = (0, 64 << 20);
-    while piece >= 4096 {
-        match fallocate(&file, FallocateFlags::empty(), end, piece) {
-            Ok(()) => end += piece,
-            Err(_) => piece /= 2,
-        }
-    }
-    assert!(end > 0, "the disk was full before");
-    path
+/// A file that takes all free space of a disk.
+pub struct Filler {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
 }
 
-/// Writes until the server refuses.
-pub fn write_until_refused(instance: &Instance, server: &Server) {
+impl Filler {
+    pub fn new(disk: &LoopDisk) -> Self {
+        let path = disk.mount.join("filler");
+        let file = File::create(&path).expect("a filler");
+        let mut filler = Self { path, file, bytes: 0 };
+
+        filler.grow();
+        assert!(filler.bytes > 0, "the disk was full before");
+        filler
+    }
+
+    fn grow(&mut self) {
+        let mut piece = 64 << 20;
+        while piece >= 4096 {
+            match fallocate(&self.file, FallocateFlags::empty(), self.bytes, piece) {
+                Ok(()) => self.bytes += piece,
+                Err(_) => piece /= 2,
+            }
+        }
+    }
+
+    pub fn remove(self) {
+        std::fs::remove_file(self.path).expect("a filler");
+    }
+}
+
+/// Keeps the disk full, and writes until the server refuses.
+pub fn write_until_refused(instance: &Instance, server: &Server, filler: &mut Filler) {
     /// The server accepts a few writes before it notices that the disk is full. Each of these writes waits for space until it
     /// times out.
     const TIMEOUTS_MAX: usize = 3;
@@ -31,6 +49,9 @@ pub fn write_until_refused(instance: &Instance, server: &Server) {
     let form = format!("value={}", "x".repeat(100_000));
     let mut timeouts = 0;
     for number in 0..5000 {
+        // The server deletes the segments that a snapshot covers. Their space would be enough for any number of overwrites.
+        filler.grow();
+
         let path = format!("/v2/keys/fill/{}?noValueOnSuccess=true", number % 100);
         // Until the file system has reported that it is full, which btrfs does late, the server can only tell that it is slow.
         let response = wait_for("the result of creating a segment", || {
@@ -75,14 +96,14 @@ pub fn check_full_disk(disk: &LoopDisk, root: &Path) {
     let server = instance.start();
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
     assert_eq!(instance.request("POST", "/v3/kv/put", r#"{"key":"Yg==","value":"MQ=="}"#).status, 200);
-    let filler = fill(disk);
-    write_until_refused(&instance, &server);
+    let mut filler = Filler::new(disk);
+    write_until_refused(&instance, &server, &mut filler);
     check_reads(&instance, &server);
     server.kill();
     let server = instance.start();
     check_reads(&instance, &server);
-    write_until_refused(&instance, &server);
-    std::fs::remove_file(&filler).expect("remove");
+    write_until_refused(&instance, &server, &mut filler);
+    filler.remove();
     wait_for_writes(&instance);
 
     // The copy of a running server's directory could get the log from after a snapshot, and the snapshots from before it.
@@ -91,18 +112,18 @@ pub fn check_full_disk(disk: &LoopDisk, root: &Path) {
     let copy = root.join("copy");
     run("cp", &["-a", "--reflink=auto", text(&instance.data_dir), text(&copy)]).expect("a copy");
     let server = instance.start();
-    let filler = fill(disk);
+    let mut filler = Filler::new(disk);
     let _ = instance.connect().try_request("PUT", "/v2/keys/c", "value=1");
-    write_until_refused(&instance, &server);
+    write_until_refused(&instance, &server, &mut filler);
     check_reads(&instance, &server);
     server.kill();
     // The ports stay the same, because a full disk can't store new URLs of the member.
     instance.data_dir = copy;
     let server = instance.start();
     check_reads(&instance, &server);
-    write_until_refused(&instance, &server);
+    write_until_refused(&instance, &server, &mut filler);
     check_reads(&instance, &server);
-    std::fs::remove_file(&filler).expect("remove");
+    filler.remove();
     wait_for_writes(&instance);
     server.kill();
     let server = instance.start();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use ringd_testkit::disk::{TestDisk, run, text};
 use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment, wait_until};
 
-use crate::crash::filling::{check_full_disk, check_reads, fill, wait_for_writes, write_until_refused};
+use crate::crash::filling::{Filler, check_full_disk, check_reads, wait_for_writes, write_until_refused};
 use crate::crash::freezing::check_frozen;
 use crate::crash::power_cuts::{IMAGE_BYTES, btrfs, check_flushes, check_power_cuts, check_power_cuts_after};
 
@@ -37,13 +37,13 @@ fn a_directory_that_cannot_grow_ends_no_server() {
     // Leaves no room for the name of the next segment.
     let empty = disk.mount.join("empty");
     File::create(&empty).expect("a file");
-    let filler = fill(&disk);
+    let mut filler = Filler::new(&disk);
     let link = |number| std::fs::hard_link(&empty, instance.data_dir.join(format!("member/wal/other-{number}")));
     assert!((0..100_000).any(|number| link(number).is_err()), "the directory never filled up");
 
-    write_until_refused(&instance, &server);
+    write_until_refused(&instance, &server, &mut filler);
     check_reads(&instance, &server);
-    std::fs::remove_file(&filler).expect("remove");
+    filler.remove();
     wait_for_writes(&instance);
 }
 
