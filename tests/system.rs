@@ -59,6 +59,7 @@ pub mod crash {
     mod common;
     mod full_disk;
     mod kills;
+    mod late_segment;
     mod power;
     mod small_disk;
     mod syncs;

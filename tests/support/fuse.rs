@@ -36,6 +36,8 @@ struct Files {
     names: BTreeMap<(u64, String), (u64, u64)>,
     positions: u64,
     named_early: Vec<String>,
+    /// The calls of `fallocate` that wait for the end of a [`SlowAllocation`].
+    allocations: Option<Vec<ReplyEmpty>>,
 }
 
 fn key(parent: INodeNo, name: &OsStr) -> (u64, String) {
@@ -257,8 +259,12 @@ impl Filesystem for MemoryFileSystem {
     }
 
     fn fallocate(&self, _: &Request, node: INodeNo, _: FileHandle, offset: u64, bytes: u64, _: i32, reply: ReplyEmpty) {
-        extend(&mut self.files().inode(node.0).bytes, (offset + bytes) as usize);
-        reply.ok();
+        let mut files = self.files();
+        extend(&mut files.inode(node.0).bytes, (offset + bytes) as usize);
+        match &mut files.allocations {
+            Some(waiting) => waiting.push(reply),
+            None => reply.ok(),
+        }
     }
 
     fn fsync(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -305,6 +311,13 @@ impl FuseDisk {
         Self { mount, system, _session: session.expect("a FUSE mount, which needs root"), _scratch: scratch }
     }
 
+    /// Makes `fallocate` wait. Drop the result before the servers on this disk, which can't exit until then.
+    #[must_use]
+    pub fn delay_allocation(&self) -> SlowAllocation<'_> {
+        self.system.files().allocations = Some(Vec::new());
+        SlowAllocation(self)
+    }
+
     /// The number of syncs with new bytes that the files below `path` have received.
     pub fn syncs(&self, path: &Path) -> u64 {
         let files = self.system.files();
@@ -329,5 +342,14 @@ impl Drop for FuseDisk {
     fn drop(&mut self) {
         // The kernel may keep the files of an io_uring instance open for a moment after its process has exited.
         let _ = run("umount", &["--lazy", text(&self.mount)]);
+    }
+}
+
+/// Calls of `fallocate` wait until this value is dropped.
+pub struct SlowAllocation<'a>(&'a FuseDisk);
+
+impl Drop for SlowAllocation<'_> {
+    fn drop(&mut self) {
+        self.0.system.files().allocations.take().into_iter().flatten().for_each(ReplyEmpty::ok);
     }
 }

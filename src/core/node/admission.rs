@@ -34,7 +34,7 @@ pub enum ClientWrite<'a> {
     Auth {
         can_grow: bool,
     },
-    /// A change of members or alarms.
+    /// A change of members or alarms, or a further write of a call that the quotas have admitted.
     Administration,
 }
 

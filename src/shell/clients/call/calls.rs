@@ -112,6 +112,8 @@ pub struct Calls {
     pub writers: Writers,
     /// Long calls that can run their next step.
     pub runnable: VecDeque<CallId>,
+    /// Calls that wait for room for a write or a response, or until this member serves clients.
+    pub stalled: VecDeque<CallId>,
     /// Long calls and watchers that wait for memory, oldest first.
     pub starved: VecDeque<Starved>,
     /// Large states of calls that have ended ([`Calls::free_later`]).
@@ -136,6 +138,7 @@ impl Calls {
             transport,
             writers: Writers::default(),
             runnable: VecDeque::new(),
+            stalled: VecDeque::new(),
             starved: VecDeque::new(),
             leftovers: Vec::new(),
             watching: Watching::default(),

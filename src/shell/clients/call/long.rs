@@ -53,6 +53,8 @@ pub enum Wakeup {
     Turn,
     /// The client can receive data after [`Flow::WaitForRoom`].
     Room,
+    /// The log may have room after [`Flow::WaitForAdmission`].
+    Admission,
     /// The values for [`Calls::read_values`] were read from the disk, or one of them is damaged.
     Values(Result<(), Status>),
     /// The round of ReadIndex that the call has waited for has succeeded.
@@ -80,6 +82,8 @@ pub enum Flow {
     WaitForRoom(Box<dyn LongCall>),
     /// Continue when it is the connection's turn in the pool for responses, which has refused memory in this step.
     WaitForMemory(Box<dyn LongCall>),
+    /// Continue when the log may have room for the write that [`Calls::admit`] has postponed in this step.
+    WaitForAdmission(Box<dyn LongCall>),
     /// Continue when something arrives that the call has requested.
     Wait(Box<dyn LongCall>),
     /// End a call of the v3 API with an error.
@@ -154,6 +158,10 @@ impl Calls {
             Flow::WaitForMemory(long) => {
                 self.suspend(id, long);
                 self.starved.push_back(Starved::Call(id));
+            }
+            Flow::WaitForAdmission(long) => {
+                self.suspend(id, long);
+                self.stalled.push_back(id);
             }
             Flow::WaitForRoom(long) => {
                 if self.suspend(id, long) {

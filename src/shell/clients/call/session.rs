@@ -129,9 +129,7 @@ pub struct Session {
     pub calls: Calls,
     rounds: VecDeque<Round>,
     last_round: u32,
-    /// Calls that wait for room for a write or a response, or until this member serves clients.
-    stalled: VecDeque<CallId>,
-    /// Number of calls at the start of `stalled` that the current pass over `stalled` hasn't served again.
+    /// Number of calls at the start of [`Calls::stalled`] that the current pass hasn't served again.
     untried: usize,
     /// Some stalled calls wait until the client has read more. Until then, no call is served.
     is_unread: bool,
@@ -164,7 +162,6 @@ impl Session {
             calls,
             rounds: VecDeque::new(),
             last_round: 0,
-            stalled: VecDeque::new(),
             untried: 0,
             is_unread: false,
             unread_requests: 0,
@@ -418,7 +415,7 @@ impl Session {
                 })
                 .detach();
             }
-            Next::AfterRoom | Next::AfterStart => self.stalled.push_back(id),
+            Next::AfterRoom | Next::AfterStart => self.calls.stalled.push_back(id),
             // The task resumes the call.
             Next::AfterWork => {}
             // The transport handles these.
@@ -628,14 +625,17 @@ impl Session {
     /// Serves each stalled call again. If there are too many for a time slice, the next step continues with the others.
     fn resume_stalled(&mut self, out: &mut Vec<u8>) {
         if self.untried == 0 {
-            self.untried = self.stalled.len();
+            self.untried = self.calls.stalled.len();
         }
         // Stalled calls have their own time slice, so that they don't use up that of the other calls.
         let mut slice = Slice::default();
         while self.untried > 0 && !self.is_unread && out.len() < OUT_HIGH_BYTES && !slice.is_over() {
             self.untried -= 1;
-            let id = self.stalled.pop_front().expect("the untried calls are stalled");
-            self.resume(id, None, out);
+            let id = self.calls.stalled.pop_front().expect("the untried calls are stalled");
+            match self.calls.state(id) {
+                Some(State::Long(_)) => self.calls.wake(id, Wakeup::Admission, out),
+                _ => self.resume(id, None, out),
+            }
         }
         if self.is_unread {
             // All of them are served again when the client has read more.
@@ -966,7 +966,7 @@ impl Session {
         }
         let calls = &mut self.calls;
         let now = calls.front.now.get();
-        let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&self.stalled).copied();
+        let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&calls.stalled).copied();
         let starved = calls.starved.iter().filter_map(|one| if let Starved::Call(id) = one { Some(*id) } else { None });
         let waits = |call: &Call| matches!(call.state.lifetime(), Lifetime::Blocked | Lifetime::Endless);
         let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));

@@ -21,6 +21,7 @@ use crate::api::v3::locks::{self, LockEntry, LockPosition};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::disk::log_manager::{Admission, SizeChange};
+use crate::core::node::admission::ClientWrite;
 use crate::core::outcome::ProposalOutcome;
 use crate::core::v3::auth::Login;
 use crate::core::v3::{Body, Response, WatchRequest, WatcherId};
@@ -101,6 +102,7 @@ impl LongCall for LockWaiter {
                 self.wait_for_previous(calls, id)
             }
             Wakeup::Confirmed => self.confirmed(calls, id, out),
+            Wakeup::Admission => self.rewrite(calls, id),
             other => Flow::by_default(self, other),
         }
     }
@@ -163,12 +165,14 @@ impl LockWaiter {
 
     /// Takes the key over from another call with the same lease.
     fn rewrite(self: Box<Self>, calls: &mut Calls, id: CallId) -> Flow {
-        // The quotas have admitted this call already.
-        if calls.front.member.disk.admit(self.write_bytes, SizeChange::Unchanged) != Admission::Yes {
-            return Flow::Reject(self, status::TOO_MANY_REQUESTS);
+        match calls.admit_v3(ClientWrite::Administration, self.write_bytes) {
+            Ok(true) => {
+                calls.propose(id, WritePurpose::Long, in_name_of(self.login.as_deref(), self.entry.rewrite()));
+                Flow::Wait(self)
+            }
+            Ok(false) => Flow::WaitForAdmission(self),
+            Err(status) => Flow::Reject(self, status),
         }
-        calls.propose(id, WritePurpose::Long, in_name_of(self.login.as_deref(), self.entry.rewrite()));
-        Flow::Wait(self)
     }
 
     fn position(&self) -> LockPosition {
