@@ -13,7 +13,7 @@ pub mod cluster {
     pub mod linear;
     pub mod load;
     pub mod lock_rounds;
-    pub mod revisions;
+    pub mod swarm;
     pub mod transactions;
 }
 

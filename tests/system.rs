@@ -16,7 +16,7 @@ pub mod cluster {
     pub mod linear;
     pub mod load;
     pub mod lock_rounds;
-    pub mod revisions;
+    pub mod swarm;
     pub mod transactions;
 
     mod comparison;

@@ -4,11 +4,11 @@ use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::revision;
 
-use super::revisions::check::{Rule, check};
-use super::revisions::history::{Call, History, Request};
-use super::revisions::logs::Log;
-use super::revisions::model::{COMPACTED, Model};
-use super::revisions::round::{self, Variant};
+use super::swarm::check::{Rule, check};
+use super::swarm::history::{Call, History, Request};
+use super::swarm::logs::Log;
+use super::swarm::model::{COMPACTED, Model};
+use super::swarm::round::{self, Variant};
 
 struct Evidence<'a> {
     history: History,
@@ -33,8 +33,7 @@ const DEFECTS: [(&str, Plant, Rule); 10] = [
 
 #[test]
 fn planted_defects_are_found() {
-    let (history, logs) =
-        round::run(Variant { omits_faults: true, ..Variant::default() }, super::revisions::first_seed());
+    let (history, logs) = round::run(Variant { omits_faults: true, ..Variant::default() }, super::swarm::first_seed());
     let replay = check(&history, &logs).unwrap_or_else(|violation| panic!("{violation:?}"));
 
     for (name, plant, rule) in DEFECTS {

@@ -1,6 +1,6 @@
-//! Rounds of faults in which [every response is checked](super::revisions).
+//! Rounds of faults in which [every response is checked](super::swarm).
 
-use super::revisions::{Variant, run_rounds};
+use super::swarm::{Variant, run_rounds};
 
 #[test]
 fn with_default_settings() {

@@ -1,6 +1,6 @@
 //! Replaces three members while clients write, read, watch, take a lock and renew a lease.
 //!
-//! The [checker](crate::cluster::revisions) verifies the recorded clients. The other clients check their own results, use keys below
+//! The [checker](crate::cluster::swarm) verifies the recorded clients. The other clients check their own results, use keys below
 //! [`UNRECORDED`] and leases from [`RENEWED_LEASE`] on, and move to the next member with each call.
 
 use std::ops::Range;
@@ -21,14 +21,14 @@ use ringd_testkit::{StopOnDrop, wait_until};
 
 use super::replacement::Program::{self, Etcd, Ringd};
 use super::replacement::{Replacement, Stage, call_at};
-use crate::cluster::revisions::check::check;
-use crate::cluster::revisions::clients::Clients;
-use crate::cluster::revisions::entries::write_of;
-use crate::cluster::revisions::history::{Call, History, Request};
-use crate::cluster::revisions::logs::{KeptLog, Log};
-use crate::cluster::revisions::model::Write;
-use crate::cluster::revisions::watchers::run_long_watch;
-use crate::cluster::revisions::workload::{ALL_KEYS, Random, Workload};
+use crate::cluster::swarm::check::check;
+use crate::cluster::swarm::clients::Clients;
+use crate::cluster::swarm::entries::write_of;
+use crate::cluster::swarm::history::{Call, History, Request};
+use crate::cluster::swarm::logs::{KeptLog, Log};
+use crate::cluster::swarm::model::Write;
+use crate::cluster::swarm::watchers::run_long_watch;
+use crate::cluster::swarm::workload::{ALL_KEYS, Random, Workload};
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 /// The first member goes back once.

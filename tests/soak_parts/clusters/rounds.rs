@@ -1,6 +1,6 @@
 //! The rounds of faults that the system tests leave out.
 
-use crate::cluster::revisions::{Variant, run_rounds};
+use crate::cluster::swarm::{Variant, run_rounds};
 
 #[test]
 fn with_damaged_peer_tls() {
