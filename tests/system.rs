@@ -19,6 +19,7 @@ pub mod cluster {
     pub mod swarm;
     pub mod transactions;
 
+    mod archives;
     mod comparison;
     mod discovery;
     mod dns;

@@ -37,7 +37,7 @@ use super::clients::open_api;
 use super::host::ending::{self, die};
 use super::host::profiler::Profiler;
 use super::host::{clock, executor, process, raw, supervisor};
-use super::member::archive::{self, Archive};
+use super::member::archive::{self, Archive, LogOrigin};
 use super::member::driver::{self, LocalMember};
 use super::member::etcd::{checkpoint, checks};
 use super::member::log::Disk;
@@ -237,8 +237,18 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
 
     let recovery_begun = clock::monotonic();
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
-    let Opened { mut node, files, wal, snapshot, identity, initial_members, tail_cut_reason, trial, resources } =
-        open_node(config, &peer_tls, &pre_start.callers, on_progress, resources).await?;
+    let Opened {
+        mut node,
+        files,
+        wal,
+        snapshot,
+        identity,
+        initial_members,
+        has_joined,
+        tail_cut_reason,
+        trial,
+        resources,
+    } = open_node(config, &peer_tls, &pre_start.callers, on_progress, resources).await?;
     let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
     node.set_quotas(Quotas {
@@ -271,11 +281,10 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     if let Some(Err(unusable)) = config.archive_dir.as_deref().map(directory::check) {
         tracing::warn!("the archive can't be written: {unusable}");
     }
-    let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
+    let replaces_earlier = config.restore_from.as_ref().is_some_and(|source| source.is_dir()) || node.has_rejoined();
+    let origin = LogOrigin { replaces_earlier, has_joined };
+    let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity, origin);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
-    if config.restore_from.as_ref().is_some_and(|source| source.is_dir()) || node.has_rejoined() {
-        archive.iter().for_each(|archive| archive.replace_earlier());
-    }
     let wal_dir = directory.wal().clone();
     let history =
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };

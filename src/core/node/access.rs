@@ -304,6 +304,13 @@ impl Node {
         &self.shared.machine.members
     }
 
+    /// Whether this member has reported [`Notice::Published`](crate::effects::Notice::Published).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_published(&self) -> bool {
+        self.start.is_published()
+    }
+
     /// The members with which this member communicates. After a start, these include members whose entries are in the log but
     /// not applied yet.
     pub fn known_members(&self) -> &Membership {

@@ -65,6 +65,8 @@ pub struct Opened {
     /// Members of the cluster, from the settings or other members. Empty at later starts, because the log contains
     /// them.
     pub initial_members: Vec<Member>,
+    /// Whether this start has created the log of a member that joins an existing cluster.
+    pub has_joined: bool,
     /// Why the end of the log may be missing: the text of the file [`TAIL_CUT_NAME`] in the WAL directory. Empty if
     /// nothing is missing, or if the file is empty.
     pub tail_cut_reason: String,
@@ -183,6 +185,7 @@ impl Resources {
             snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
             identity: recovered.identity,
             initial_members: Vec::new(),
+            has_joined: false,
             tail_cut_reason: String::new(),
             trial: None,
             resources: self,
@@ -315,7 +318,7 @@ pub(crate) async fn open_node(
     if founds == Some(true) && restoring.is_none() {
         opened.node.set_founded();
     }
-    Ok(Opened { initial_members, tail_cut_reason, ..opened })
+    Ok(Opened { initial_members, has_joined: founds == Some(false), tail_cut_reason, ..opened })
 }
 
 /// The value of `--initial-advertise-peer-urls`, if it is set. The default is a local address, which other members can't

@@ -3,6 +3,8 @@
 //! Separate threads write to the archive, so the node never waits for the archive's disk. Before the node removes a
 //! file, the file gets a second hard link in the data directory until it is archived, or until the plan for the disk
 //! gives it up. After a gap, the archive continues with the member's own snapshots, which still wait with all their layers.
+//!
+//! A member only writes to the archive of its own log. It sets another archive aside if it is that log's successor ([`is_successor`]).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{or, zip};
 use glommio::timer::Timer;
-use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap};
-use ringd_storage::ids::{SegmentSeq, UnixNanos};
+use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, OtherLog};
+use ringd_storage::ids::{MemberId, SegmentSeq, UnixNanos};
 use ringd_storage::log::format::Identity;
 use time::OffsetDateTime;
 
@@ -106,7 +108,14 @@ async fn is_current(member: &LocalMember) -> bool {
 async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> bool {
     *lock(&archive.has_room) = member.disk.log.borrow().has_room_for_archive();
     let (end, own) = (member.disk.log.borrow().wal().synced_end(), Arc::clone(archive));
-    archive.log_worker.run(move || own.copy_log(end)).await
+    let removed = archive.may_set_aside.load(Ordering::Relaxed).then(|| removed_members(member)).flatten();
+    archive.log_worker.run(move || own.copy_log(end, removed.as_deref())).await
+}
+
+/// `None` until the member has caught up, because a new member learns of earlier removals from its log.
+fn removed_members(member: &LocalMember) -> Option<Vec<MemberId>> {
+    let node = member.node.borrow();
+    node.is_published().then(|| node.members().removed().collect())
 }
 
 async fn update_snapshots(archive: &Arc<Archive>) -> bool {
@@ -125,6 +134,26 @@ fn new_id(identity: Identity) -> String {
     format!("{}T{hour:02}{minute:02}{second:02}.{milli:03}Z-{}", now.date(), identity.member)
 }
 
+/// What a member knows about the beginning of its log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogOrigin {
+    /// The log has replaced another one, by a rejoin or a restore.
+    pub replaces_earlier: bool,
+    /// The log was created for a cluster that existed already.
+    pub has_joined: bool,
+}
+
+/// Whether a member takes the place of the one that has written `other`. `None` if that depends on the `removed` members, which
+/// aren't known yet.
+fn is_successor(other: OtherLog, origin: LogOrigin, removed: Option<&[MemberId]>) -> Option<bool> {
+    match other {
+        // A cluster that is founded again by mistake has the same IDs, too. Its members leave the only copy of the data alone.
+        OtherLog::SameMember => Some(origin.replaces_earlier || origin.has_joined),
+        OtherLog::Peer(owner) => removed.map(|removed| removed.contains(&owner)),
+        OtherLog::Unrelated => Some(origin.replaces_earlier),
+    }
+}
+
 /// The archive, and the files that wait for it.
 pub struct Archive {
     writer: ArchiveWriter,
@@ -133,8 +162,10 @@ pub struct Archive {
     snapshot_worker: WorkerThread,
     /// The result of the last [`ArchiveWriter::claim`].
     claimed: Mutex<Option<String>>,
-    /// See [`Self::replace_earlier`].
-    replaces_earlier: AtomicBool,
+    origin: LogOrigin,
+    /// Only the first archive that this process finds may be set aside. Otherwise two processes with the same directory could
+    /// displace each other forever, or while the other one still writes.
+    may_set_aside: AtomicBool,
     /// The archive has all writes that were acknowledged before this time. Before the first copy, it is the time of the start.
     complete_at: Mutex<Instant>,
     restores_until: Mutex<Option<UnixNanos>>,
@@ -157,14 +188,15 @@ impl Archive {
     ///
     /// # Errors
     /// The member's own directories can't be used, or the threads can't be created.
-    pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity) -> io::Result<Arc<Self>> {
+    pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity, origin: LogOrigin) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             writer: ArchiveWriter::new(wal, snap, target, identity),
             identity,
             log_worker: WorkerThread::start("archive-log")?,
             snapshot_worker: WorkerThread::start("archive")?,
             claimed: Mutex::default(),
-            replaces_earlier: AtomicBool::new(false),
+            origin,
+            may_set_aside: AtomicBool::new(true),
             complete_at: Mutex::new(clock::monotonic()),
             restores_until: Mutex::default(),
             outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
@@ -176,12 +208,6 @@ impl Archive {
             snapshot_error: Mutex::default(),
             path: target.display().to_string(),
         }))
-    }
-
-    /// Sets the archive of an earlier log aside if the directory has one. This happens only once, so that two processes with the
-    /// same directory don't displace each other forever.
-    pub fn replace_earlier(&self) {
-        self.replaces_earlier.store(true, Ordering::Relaxed);
     }
 
     /// The time for which the archive may lack writes.
@@ -223,8 +249,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Returns whether the archive has the log up to `end`.
-    fn copy_log(&self, end: (SegmentSeq, u64)) -> bool {
+    /// Returns whether the archive has the log up to `end`. `removed` is the result of [`removed_members`].
+    fn copy_log(&self, end: (SegmentSeq, u64), removed: Option<&[MemberId]>) -> bool {
         let mut report_gap = |Gap(newest, next)| {
             tracing::error!(
                 "the archive {} lacks the segments between {newest} and {next}, which were deleted before they were copied",
@@ -233,7 +259,11 @@ impl Archive {
             // Without hard links, the files that were given up may be copies of files that the member still has.
             lock(&self.waiting).forget();
         };
-        let copied = self.claim().and_then(|()| {
+        let copied = self.claim(removed).and_then(|is_claimed| {
+            if !is_claimed {
+                return Ok(false);
+            }
+
             // This comes first, because it makes room on a full disk.
             self.remove_outdated()?;
             self.check_room()?;
@@ -245,13 +275,18 @@ impl Archive {
         self.report(&self.log_error, copied) == Some(true)
     }
 
-    fn claim(&self) -> io::Result<()> {
+    /// Returns false while it is unknown whether this member may replace the archive.
+    fn claim(&self, removed: Option<&[MemberId]>) -> io::Result<bool> {
         let new_id = new_id(self.identity);
-        if self.replaces_earlier.load(Ordering::Relaxed) {
-            if let Some(aside) = self.writer.set_aside(&new_id)? {
+        if self.may_set_aside.load(Ordering::Relaxed)
+            && let Some(other) = self.writer.other_log()?
+        {
+            let Some(is_successor) = is_successor(other, self.origin, removed) else { return Ok(false) };
+            if is_successor {
+                let aside = self.writer.set_aside(&new_id)?;
                 tracing::warn!("moved the archive of an earlier log to {}, where it doesn't expire", aside.display());
             }
-            self.replaces_earlier.store(false, Ordering::Relaxed);
+            self.may_set_aside.store(false, Ordering::Relaxed);
         }
 
         let id = self.writer.claim(&new_id);
@@ -260,7 +295,10 @@ impl Archive {
             lock(&self.waiting).forget();
             lock(&self.restores_until).take();
         }
-        Ok(())
+
+        // After an error, the disk with the earlier archive may still come.
+        self.may_set_aside.store(false, Ordering::Relaxed);
+        Ok(true)
     }
 
     fn is_claimed(&self) -> bool {
@@ -315,7 +353,7 @@ impl Archive {
 mod tests {
     use std::fs::{self, File};
 
-    use ringd_storage::ids::{ClusterId, MemberId, RaftIndex};
+    use ringd_storage::ids::{ClusterId, RaftIndex};
     use ringd_storage::log::format::segment_name;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
@@ -353,7 +391,7 @@ mod tests {
         let [wal, snap, target] = ["wal", "snap", "archive"].map(|name| scratch.path().join(name));
         [&wal, &snap].into_iter().for_each(|directory| fs::create_dir(directory).expect("a directory"));
         let identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(1) };
-        let archive = Archive::new(&wal, &snap, &target, identity).expect("an empty queue");
+        let archive = Archive::new(&wal, &snap, &target, identity, LogOrigin::default()).expect("an empty queue");
         for number in [1, 2] {
             File::create(wal.join(segment_name(SegmentSeq::new(number), RaftIndex::new(number)))).expect("a segment");
         }
@@ -364,7 +402,7 @@ mod tests {
         let logged = Arc::new(AtomicU64::new(0));
         tracing::subscriber::with_default(MessageCounter(Arc::clone(&logged)), || {
             for _ in 0..3 {
-                assert!(!archive.copy_log((SegmentSeq::new(2), 0)) && !archive.copy_snapshots());
+                assert!(!archive.copy_log((SegmentSeq::new(2), 0), None) && !archive.copy_snapshots());
             }
         });
         assert_eq!(logged.load(Ordering::Relaxed), 2, "one message for each disk");

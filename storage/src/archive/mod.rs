@@ -30,6 +30,8 @@ use crate::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
 use crate::snapshot::{self, LayerReader, parse_snapshot_name};
 
 pub use writer::ArchiveWriter;
+#[doc(hidden)]
+pub use writer::OtherLog;
 
 /// The most bytes of segments in `held` that the member itself no longer has. The same limit applies to snapshots.
 pub const WAITING_BYTES_MAX: u64 = 1 << 30;
@@ -37,7 +39,7 @@ pub const WAITING_BYTES_MAX: u64 = 1 << 30;
 pub const HELD_NAME: &str = "held";
 /// The file with the ID of an archive, in both of its directories.
 pub const ID_NAME: &str = "archive-id";
-/// Begins the name of the subdirectory to which an archive moves when a restored cluster needs its place. Later names sort last.
+/// Begins the name of the subdirectory to which an archive moves when a later log needs its place. Later names sort last.
 #[doc(hidden)]
 pub const SET_ASIDE_PREFIX: &str = "before-";
 

@@ -14,7 +14,7 @@ use super::pieces::{self, Piece};
 use super::{ArchiveCopier, Gap, ID_NAME, SET_ASIDE_PREFIX, expiry, remove};
 use crate::dir::datadir::LOCK_NAME;
 use crate::dir::ownership::{create_file, create_subdirectory};
-use crate::ids::{RaftIndex, SegmentSeq, UnixNanos};
+use crate::ids::{MemberId, RaftIndex, SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
 use crate::log::format::{Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
@@ -22,6 +22,18 @@ use crate::log::log_reader::LogReader;
 
 /// Ends the names of pieces whose segment was lost before it was archived.
 const ABANDONED_SUFFIX: &str = ".abandoned";
+
+/// Who has written a log that the member doesn't continue.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherLog {
+    /// A member with the same IDs.
+    SameMember,
+    /// Another member of this cluster. It may have been removed, or still write to the archive.
+    Peer(MemberId),
+    /// A member of another cluster, or the files don't say.
+    Unrelated,
+}
 
 /// The archive of a member. All methods block.
 #[derive(Debug)]
@@ -75,24 +87,30 @@ impl ArchiveWriter {
         Ok(new_id.to_owned())
     }
 
-    /// Moves an archive that this member doesn't continue, so that [`Self::claim`] can begin the one with `new_id`. Returns the
-    /// new path. A data directory stays, and so does the archive of another member of this cluster, which may be in use.
+    /// The log in the archive, if this member doesn't continue it. A data directory is no archive.
     #[doc(hidden)]
-    pub fn set_aside(&self, new_id: &str) -> io::Result<Option<PathBuf>> {
-        let member = &self.copier.target;
-        if !self.wal.exists() || member.join(LOCK_NAME).exists() || self.is_continued_by_member()? {
-            return Ok(None);
-        }
-        let owner = LogReader::open(FsMedium::open(&self.wal)?, RaftIndex::ZERO).map(|log| log.identity());
-        if owner.is_ok_and(|owner| owner.cluster == self.identity.cluster && owner != self.identity) {
+    pub fn other_log(&self) -> io::Result<Option<OtherLog>> {
+        if !self.wal.exists() || self.copier.target.join(LOCK_NAME).exists() || self.is_continued_by_member()? {
             return Ok(None);
         }
 
+        let owner = LogReader::open(FsMedium::open(&self.wal)?, RaftIndex::ZERO).map(|log| log.identity());
+        Ok(Some(match owner {
+            Ok(owner) if owner == self.identity => OtherLog::SameMember,
+            Ok(owner) if owner.cluster == self.identity.cluster => OtherLog::Peer(owner.member),
+            Ok(_) | Err(_) => OtherLog::Unrelated,
+        }))
+    }
+
+    /// Moves the archive of an [`OtherLog`], so that [`Self::claim`] can begin the one with `new_id`. Returns the new path.
+    #[doc(hidden)]
+    pub fn set_aside(&self, new_id: &str) -> io::Result<PathBuf> {
+        let member = &self.copier.target;
         let aside = member.with_file_name(format!("{SET_ASIDE_PREFIX}{new_id}"));
         create_subdirectory(&aside)?;
         fs::rename(member, aside.join("member")).inspect_err(|_| drop(fs::remove_dir(&aside)))?;
         File::open(&aside)?.sync_all()?;
-        Ok(Some(aside))
+        Ok(aside)
     }
 
     /// Compares the end of the archive with the member's log. Their IDs aren't enough, because a cluster that is founded again

@@ -1,0 +1,107 @@
+//! Archives whose member is replaced.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, wait_until};
+
+use super::rejoin::{has, put};
+use crate::tools::archiving::files;
+
+const EXISTING: &str = "--initial-cluster-state=existing";
+const MOVED: &str = "moved the archive of an earlier log";
+const NOT_CONTINUED: &str = "a log that this member doesn't continue";
+
+/// Three members, of which the last one has an archive with the key `old`.
+fn archiving(flags: &[&str]) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::new(3, flags).with_elections();
+    let archive = cluster.scratch.path().join("archive");
+    cluster.nodes[2].flags.push(format!("--ringd-archive-dir={}", archive.display()));
+
+    let cluster = cluster.started();
+    put(&cluster, 2, "old");
+    (cluster, archive)
+}
+
+fn start(cluster: &mut Cluster, member: usize) {
+    cluster.spawn(member, &cluster.initial(&cluster.all()), &[EXISTING]);
+}
+
+fn wait_until_archived(cluster: &Cluster, member: usize) {
+    wait_until("a complete archive", || cluster.metric(member, "ringd_archive_restorable_timestamp_seconds") > 0.0);
+}
+
+/// Which of the keys `old` and `new` a cluster has that is restored from this archive.
+fn restored_keys(archive: &Path) -> Vec<&'static str> {
+    let instance = Instance::with_flags(&[&format!("--ringd-restore-from={}", archive.display())]);
+    let _server = instance.start();
+    let exists = |key: &&str| instance.request("GET", &format!("/v2/keys/{key}"), "").status == 200;
+    ["old", "new"].into_iter().filter(exists).collect()
+}
+
+/// Checks that the last member has begun a new archive beside its earlier one.
+fn assert_archive_is_replaced(mut cluster: Cluster, archive: &Path) {
+    cluster.wait_for_log(2, MOVED);
+    wait_until_archived(&cluster, 2);
+    put(&cluster, 2, "new");
+    cluster.stop(2);
+    assert!(!cluster.log(2).contains(NOT_CONTINUED), "{}", cluster.log(2));
+
+    let [earlier, _] = &files(archive)[..] else { panic!("{:?}", files(archive)) };
+    assert_eq!(restored_keys(earlier), ["old"]);
+    assert_eq!(restored_keys(archive), ["old", "new"]);
+}
+
+#[test]
+fn a_member_that_was_removed_and_added_again_continues_to_archive() {
+    // In the second round, the member learns of the removal from a snapshot.
+    for (is_wiped, flags) in [(false, &[][..]), (true, &["--snapshot-count=5", "--snapshot-catchup-entries=1"])] {
+        let (mut cluster, archive) = archiving(flags);
+        cluster.stop(2);
+        if is_wiped {
+            fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
+        }
+
+        cluster.remove(0, 2);
+        cluster.add(0, 2);
+        (0..20).for_each(|_| put(&cluster, 0, "filler"));
+        start(&mut cluster, 2);
+        assert_archive_is_replaced(cluster, &archive);
+    }
+}
+
+#[test]
+fn a_member_continues_to_archive_if_the_disk_comes_after_its_rejoin() {
+    let (mut cluster, archive) = archiving(&[]);
+    cluster.stop(2);
+    fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
+
+    let [away, disk] = ["away", "disk"].map(|name| archive.with_file_name(name));
+    fs::rename(&archive, &away).expect("a rename");
+    std::os::unix::fs::symlink(&disk, &archive).expect("a link");
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, "cannot archive to ");
+
+    fs::rename(&away, &disk).expect("a rename");
+    assert_archive_is_replaced(cluster, &archive);
+}
+
+#[test]
+fn a_new_member_leaves_the_archive_of_a_current_member_alone() {
+    let (mut cluster, archive) = archiving(&[]);
+    wait_until_archived(&cluster, 2);
+    cluster.destroy(1);
+    cluster.remove(0, 1);
+    cluster.add(0, 1);
+
+    cluster.nodes[1].flags = cluster.nodes[2].flags.clone();
+    start(&mut cluster, 1);
+    cluster.wait_for_log(1, NOT_CONTINUED);
+    assert!(has(&cluster, 1, "old"));
+
+    put(&cluster, 2, "new");
+    cluster.stop(2);
+    assert_eq!(files(&archive), [archive.join("member")]);
+    assert_eq!(restored_keys(&archive), ["old", "new"]);
+}
