@@ -21,6 +21,7 @@ pub mod cluster {
 
     mod archives;
     mod comparison;
+    mod copies;
     mod discovery;
     mod dns;
     mod failover;

@@ -96,6 +96,8 @@ async fn serve(
         return Ok(());
     }
 
+    let is_own_call = presence.as_ref().is_some_and(|theirs| admission::is_this_process(streams, theirs));
+
     let mut out = Vec::new();
     let secret = streams.secret.as_ref();
     // A client certificate was already verified in the TLS handshake.
@@ -122,7 +124,11 @@ async fn serve(
     let nonce = secret.filter(|_| is_accepted).map(|_| peer_secret::draw_nonce()).transpose()?;
     render_verdict_with(&mut out, &verdict, own, &standing, nonce, &admission::presence_lines(streams, handshake.from));
     if !is_accepted {
-        log_verdict(streams, &handshake, &verdict);
+        // A new member finds the peer URL of its predecessor in the log, and calls itself until it has applied the removal. If
+        // the URL is a mistake, the call reports that.
+        if !is_own_call {
+            log_verdict(streams, &handshake, &verdict);
+        }
         return finish(stream, &out).await;
     }
 
@@ -239,12 +245,12 @@ fn log_verdict(streams: &PeerStreams, handshake: &Handshake, verdict: &Handshake
         }
         HandshakeVerdict::OtherMember(_) if from == own => {
             tracing::error!(
-                "rejected a stream from a process with the ID of this member ({own}): a copy of the data directory is in \
-                 use, or a peer URL of another member leads to this one"
+                "rejected a stream from a process with the ID of this member ({own}): a copy of the data directory is in use"
             );
         }
         HandshakeVerdict::OtherMember(_) => {
-            tracing::error!("streaming request ignored (member ID mismatch got {} want {own})", handshake.to);
+            // The caller may not have applied the removal of this member's predecessor yet.
+            tracing::warn!("streaming request ignored (member ID mismatch got {} want {own})", handshake.to);
         }
         HandshakeVerdict::OtherProtocol(_) if handshake.protocol != PROTOCOL_VERSION => {
             let why = describe_other_protocol(handshake.protocol);

@@ -7,10 +7,12 @@ use std::time::Duration;
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::rejoin_notes::{Generations, Loss, mark_unusable, store_generations};
 
+use super::send::PAUSE_MAX;
 use super::streams::PeerStreams;
 use crate::config::url::Url;
 use crate::core::cluster::membership::member_id;
 use crate::core::cluster::presence::{Objection, Presence};
+use crate::core::cluster::silence::SILENCE_LIMIT;
 use crate::core::input::Input;
 use crate::core::node::handshakes::Greeting;
 use crate::shell::boot::identity;
@@ -24,6 +26,16 @@ use crate::wire::peer_headers::render_presence;
 
 /// Time limit for the member list of a former peer.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
+
+/// After a restart, a peer's stream leads to the former process until the peer notices its silence. Only this many objections in a
+/// row, which take longer than that, point to a copy. They are counted instead of timed, because the peer may be paused.
+const OBJECTIONS_TO_A_COPY: u32 = (2 * SILENCE_LIMIT.as_millis() / PAUSE_MAX.as_millis()) as u32;
+
+/// Whether the handshake with this presence comes from this process.
+pub(super) fn is_this_process(streams: &PeerStreams, theirs: &Presence) -> bool {
+    let node = streams.member.node.borrow();
+    theirs.process == node.presence(node.config().id, None).process
+}
 
 /// The process to which this member has a stream, at the peer URL of `member`.
 pub(super) fn reached(streams: &PeerStreams, member: MemberId) -> Option<u64> {
@@ -84,6 +96,12 @@ pub(super) async fn take_response(streams: &PeerStreams, greeting: Greeting) -> 
 
     let (peer, reached) = (greeting.member, reached(streams, greeting.member));
     let admitted = member.node.borrow().admit(greeting, reached);
+    let is_copy = matches!(admitted, Err(Objection::IsCopy));
+    let objections = member.peers.get(peer).map_or(0, |peer| {
+        peer.copy_objections.update(|count| if is_copy { count.saturating_add(1) } else { 0 });
+        peer.copy_objections.get()
+    });
+
     let why = match admitted {
         Ok(input) => {
             member.input(input);
@@ -93,10 +111,11 @@ pub(super) async fn take_response(streams: &PeerStreams, greeting: Greeting) -> 
             give_up_log(streams, loss, &format!("peer {peer} knows this member with another log"))
         }
         Err(Objection::PeerIsOutdated) => "it has started with an old data directory",
+        Err(Objection::IsCopy) if objections < OBJECTIONS_TO_A_COPY => "it hasn't connected to this process yet",
         Err(Objection::IsCopy) => {
             "it is connected to another process at this member's peer URL. If this host is a copy of a running member, stop it"
         }
-        Err(Objection::PeerIsCopy) => "two processes answer at its peer URL",
+        Err(Objection::PeerIsCopy) => "another process than before answers at its peer URL",
         Err(Objection::NotStored) => "a rejoin isn't noted on both members yet",
     };
     Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))

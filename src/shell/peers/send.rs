@@ -38,7 +38,7 @@ use crate::wire::peer_proof::ProofContext;
 /// Pause after the first failed attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest pause. A founder that has lost its data must get a call while it listens (`boot/rounds.rs`), also on a busy machine.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(200);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of different reasons that are logged for a member until it is reached. Each reason is logged once.
 const LOGGED_REASONS_MAX: usize = 8;
@@ -235,6 +235,9 @@ pub async fn open(
         Some(HandshakeVerdict::ForeignCluster(theirs)) => {
             log_foreign_member(streams, to, theirs);
             Err(io::Error::other(ClusterMismatch))
+        }
+        Some(HandshakeVerdict::OtherMember(theirs)) if theirs == sent.from => {
+            rejected("the URL leads to this member, which is expected if this member has replaced that one".to_owned())
         }
         Some(HandshakeVerdict::OtherMember(theirs)) => rejected(format!("member ID mismatch: {url} is {theirs}")),
         Some(HandshakeVerdict::OtherProtocol(needed)) => rejected(describe_needed_version(needed)),
