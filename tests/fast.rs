@@ -80,6 +80,7 @@ pub mod operation {
 
     mod alerts;
     mod encodings;
+    mod incidents;
     mod log;
     mod monitors;
     mod profiles;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::{FormatLevel, ProposalId};
 
+use crate::cluster::membership::MemberChange;
 use crate::disk::repair::ValueMessage;
 use crate::etcd::trial::Stage;
 use crate::event::{
@@ -94,6 +96,12 @@ pub enum Notice {
     FormatLevel(FormatLevel),
     /// Members were added, updated, promoted or removed.
     MembershipChanged,
+    /// An entry with this `data` has changed users, roles, alarms or peer URLs, or has compacted the keys. `client` is its context.
+    /// Entries from before [`Notice::Published`] aren't reported, because they are old or were reported by other members.
+    Changed { index: RaftIndex, data: Bytes, client: Bytes },
+    /// The same for an entry that changes raft's configuration. It has no room for the `client`, which only the member of the
+    /// `proposal` knows. The leader promotes a new member without a proposal.
+    MemberChanged { index: RaftIndex, change: MemberChange, proposal: Option<ProposalId>, client: Bytes },
     /// A learner was promoted at a client's request.
     LearnerPromoted,
     /// Permissions in the v3 key space have changed, so watchers have to be checked again.

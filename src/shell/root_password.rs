@@ -15,10 +15,10 @@ use super::auth::credentials::BCRYPT_COST;
 use super::clients::frontend::Frontend;
 use crate::config::container::RootPassword;
 use crate::core::disk::log_manager::{Admission, SizeChange};
-use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::state::root_account;
 use crate::core::v2::auth::GUEST;
+use crate::history::audit::own_client;
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
 use crate::shell::member::driver::NO_CLIENT;
@@ -143,7 +143,7 @@ async fn propose(front: &'static Frontend, command: Command<'_>) {
     };
     let (before, proposed) = (state(), clock::monotonic());
     if front.member.disk.admit(WRITE_BYTES, SizeChange::Unchanged) == Admission::Yes {
-        front.member.input(Input::Propose { token: NO_CLIENT, command });
+        front.member.propose(NO_CLIENT, command, own_client("ETCD_ROOT_PASSWORD"), clock::now());
     }
 
     while state() == before && proposed.elapsed() < RETRY_AFTER {

@@ -568,6 +568,7 @@ async fn stop_cleanly(streams: &PeerStreams, why: &str) {
     while !member.disk.is_clean() {
         Timer::new(STOP_STEP).await;
     }
+    front.report_omitted(true);
     archive::complete(member).await;
     tracing::info!("stopped");
 }

@@ -193,6 +193,8 @@ fn the_alarm_is_raised_if_no_state_has_a_majority() {
     assert_eq!(refusal.message, "etcdserver: corrupt cluster");
     for member in 0..3 {
         cluster.wait_for_log(member, "none has a majority");
+        let line = cluster.wait_for_log(member, "raised the alarm CORRUPT of the cluster; asked by member ");
+        assert!(line.contains("itself (state comparison)"), "{line}");
         assert_eq!([comparisons(&cluster, member, "no_majority"), cluster.metric(member, DIFFERENCES)], [1.0, 0.0]);
     }
 }

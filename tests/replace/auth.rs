@@ -116,6 +116,29 @@ impl Replacement {
 }
 
 #[test]
+fn the_log_names_the_changes_that_either_program_has_received() {
+    let mut cluster = Replacement::pair();
+    cluster.start_etcd();
+    cluster.hand_over_to(0);
+    cluster.replace(1, Ringd);
+
+    cluster.add_users(&["root"]);
+    cluster.wait_for_log(1, r#"added the v3 user "root"; asked by a client through an etcd member"#);
+    if cluster.etcd.minor < 6 {
+        let user = r#"{"user":"al","password":"s3cret"}"#;
+        assert!(cluster.v2_status(1, "", "PUT /v2/auth/users/al", user) < 300);
+        cluster.wait_for_log(1, r#"set the v2 user "al"; asked by a client at 127.0.0.1 through member "#);
+    }
+
+    cluster.add_learner(0);
+    cluster.wait_for_log(1, " as a learner with the peer URLs ");
+    cluster.enable_auth();
+    cluster.call(0, &AuthUserAddRequest { name: "bo".into(), password: "s3cret".into(), ..Default::default() });
+    cluster.wait_for_log(1, r#"added the v3 user "bo"; asked by the user "root" through an etcd member"#);
+    assert!(!cluster.log(1).contains("s3cret") && !cluster.log(1).contains("$2a$"), "{}", cluster.log(1));
+}
+
+#[test]
 fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
     let mut cluster = Replacement::pair();
     cluster.start_etcd();

@@ -50,6 +50,16 @@ impl MemberEntry {
         }
     }
 
+    /// What was asked for, if [`Self::check`] accepts the entry.
+    pub(crate) fn request(&self) -> MemberChange {
+        match (self.change.action, self.member.clone()) {
+            (ChangeAction::Remove, _) => MemberChange::Remove(self.change.member),
+            (ChangeAction::LastingLearner { .. }, Some(member)) => MemberChange::AddLearner(member),
+            (_, Some(member)) => MemberChange::Add(member),
+            (_, None) => MemberChange::Promote(self.change.member),
+        }
+    }
+
     /// Changes the member list, after [`Self::check`] and raft have accepted the change.
     pub(crate) fn apply(&self, members: &mut Membership) {
         let (id, action) = (self.change.member, self.change.action);

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use ringd_storage::ids::{MemberId, Term};
 use ringd_storage::payload::codec;
 use ringd_storage::payload::{MemberRecord, ProposalId};
@@ -34,6 +35,7 @@ const CONFIRMATIONS_MAX: usize = 64;
 struct QueuedChange {
     token: ClientToken,
     change: MemberChange,
+    client: Bytes,
     since_tick: u64,
 }
 
@@ -51,14 +53,21 @@ struct InFlight {
 pub struct Reconfig {
     waiting: VecDeque<QueuedChange>,
     in_flight: Option<InFlight>,
+    /// The clients of the last proposed changes. A change may be applied after it has timed out.
+    clients: VecDeque<(ProposalId, Bytes)>,
 }
 
 impl Reconfig {
     /// Adds a client's request. Returns false if the queue is full. The caller then answers the client.
     pub fn push(&mut self, token: ClientToken, change: MemberChange, tick: u64) -> bool {
+        self.push_from(Bytes::new(), token, change, tick)
+    }
+
+    /// Like [`Self::push`], with the client for [`Self::name_client`].
+    pub(crate) fn push_from(&mut self, client: Bytes, token: ClientToken, change: MemberChange, tick: u64) -> bool {
         let fits = self.waiting.len() < WAITING_MAX;
         if fits {
-            self.waiting.push_back(QueuedChange { token, change, since_tick: tick });
+            self.waiting.push_back(QueuedChange { token, change, client, since_tick: tick });
         }
         fits
     }
@@ -67,6 +76,18 @@ impl Reconfig {
     pub fn applied(&mut self, id: ProposalId) {
         if self.in_flight.is_some_and(|change| change.id == id) {
             self.in_flight = None;
+        }
+    }
+
+    /// Adds the client to the notice about an applied change of this member.
+    pub(crate) fn name_client(&self, id: ProposalId, notices: &mut [Notice]) {
+        let Some((_, known)) = self.clients.iter().find(|(proposal, _)| *proposal == id) else { return };
+        for notice in notices {
+            if let Notice::MemberChanged { proposal, client, .. } = notice
+                && *proposal == Some(id)
+            {
+                client.clone_from(known);
+            }
         }
     }
 
@@ -98,7 +119,7 @@ impl Reconfig {
         });
 
         while self.in_flight.is_none() && replica.leader() != MemberId::default() && !replica.change_is_pending() {
-            let Some(QueuedChange { token, change, .. }) = self.waiting.pop_front() else { return };
+            let Some(QueuedChange { token, change, client, .. }) = self.waiting.pop_front() else { return };
             let quorum = if strict { members.check_quorum(&change) } else { Ok(()) };
             let verdict = quorum.and_then(|()| members.validate(&change)).and_then(|()| match &change {
                 MemberChange::AddLearner(_) => members.check_learners(learners_max),
@@ -131,6 +152,8 @@ impl Reconfig {
             if proposed.is_ok() {
                 debug_assert!(self.in_flight.is_none(), "invariant 1: one change at a time");
                 self.in_flight = Some(InFlight { id: proposal, term: replica.term(), tick });
+                self.clients.truncate(WAITING_MAX - 1);
+                self.clients.push_front((proposal, client));
             } else if let Some(token) = proposals.applied(proposal) {
                 responses.push(ProposalResponse::failed(token, ProposalFailure::NotProposed));
             }

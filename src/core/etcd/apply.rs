@@ -169,7 +169,15 @@ impl Machine {
             // Checkpoints only shorten leases, which get their full TTL from a ringd leader.
             Request::Read | Request::LeaseCheckpoint(_) | Request::Downgrade { .. } => Progress::Done(None),
             Request::V2(_) | Request::Sync(_) | Request::ClusterVersion(_) | Request::Attributes { .. } => {
-                self.apply_etcd_v2(&request, (proposal.id, at), effects)
+                let users_before = self.auth.version();
+                let index_before = self.store.index();
+                let progress = self.apply_etcd_v2(&request, (proposal.id, at), effects);
+
+                // A write that fails takes no index.
+                if self.auth.version() != users_before && self.store.index() > index_before {
+                    self.report_change(entry, proposal.id, effects);
+                }
+                progress
             }
         })
     }

@@ -91,6 +91,17 @@ impl EtcdChange {
         };
         Ok(Self { kind, member, is_learner: context.is_learner })
     }
+
+    pub(crate) fn into_request(self) -> MemberChange {
+        let Self { kind, member, .. } = self;
+        match kind {
+            ChangeKind::Add => MemberChange::Add(member),
+            ChangeKind::AddLearner => MemberChange::AddLearner(member),
+            ChangeKind::Promote => MemberChange::Promote(member.id),
+            ChangeKind::Remove => MemberChange::Remove(member.id),
+            ChangeKind::Update => MemberChange::Update { id: member.id, peer_urls: member.peer_urls },
+        }
+    }
 }
 
 /// The wrapped entry for a client's change, which waits for the proposal `id`.

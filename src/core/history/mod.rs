@@ -9,6 +9,7 @@
 //! | `search` | pages of changes, the feed, and deletions that belong together |
 //! | `undo` | the plan of a restore, which a member makes from its history, and `ringctl` from an archive |
 //! | `kept` | the changes that remain after an erasure |
+//! | `audit` | the words for changes of users, members and alarms in the operator's log |
 //!
 //! Behind damage, and before etcd's last compaction, the state before an entry is unknown. Such an entry counts as a *request*,
 //! whose values carry a mark into every output and plan, until a snapshot or etcd's database provides a state again.
@@ -17,6 +18,8 @@
 
 #[doc(hidden)]
 pub mod age;
+#[doc(hidden)]
+pub mod audit;
 pub mod change;
 pub mod describe;
 mod describe_etcd;

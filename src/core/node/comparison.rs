@@ -17,6 +17,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, ComparisonRecord, FormatLev
 use super::shared::{OwnProposal, Shared};
 use crate::effects::{Effects, Notice};
 use crate::event::ComparisonResult;
+use crate::history::audit::own_client;
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
 use crate::state::state_hash::StateHasher;
@@ -220,7 +221,7 @@ impl Comparison {
 
         // In a trial, the alarm is etcd's.
         if has_alarm && shared.machine.members.len() == 1 && has_own_hash(&shared.machine) {
-            shared.propose(Command::Alarm { alarm: ALARM, is_on: false });
+            propose_alarm(shared, false);
             self.alarm_since = None;
         }
         self.propose_round(shared, context);
@@ -284,7 +285,7 @@ impl Comparison {
             && shared.machine.members.iter().all(|member| matches!(round.hashes.get(&member.id), Some(Some(_))));
         let is_on = result == ComparisonResult::NoMajority;
         if (is_on || are_all_equal && alarm_since.is_some()) && shared.replica.is_leader() {
-            shared.propose(Command::Alarm { alarm: ALARM, is_on });
+            propose_alarm(shared, is_on);
         }
         effects.notices.push(Notice::StatesCompared { index: round.index, result });
     }
@@ -368,6 +369,11 @@ impl Comparison {
 
 fn can_compare(Shared { machine, .. }: &Shared) -> bool {
     machine.members.len() > 1 && has_own_hash(machine)
+}
+
+fn propose_alarm(shared: &mut Shared, is_on: bool) {
+    shared.machine.proposals.next_is_from(own_client("state comparison"));
+    shared.propose(Command::Alarm { alarm: ALARM, is_on });
 }
 
 /// Whether all members calculate the same kind of hash.

@@ -484,7 +484,10 @@ impl Node {
             match machine.apply_entry(replica, &entry, effects)? {
                 Applied::Proposal(id) => self.leases.applied(id),
                 Applied::Expiry => self.expiry.applied(),
-                Applied::MemberChange(id) => self.reconfig.applied(id),
+                Applied::MemberChange(id) => {
+                    self.reconfig.applied(id);
+                    self.reconfig.name_client(id, &mut effects.notices);
+                }
                 Applied::Comparison(proposer, record) => {
                     self.comparison.applied((proposer, record), context, (machine, replica), effects);
                 }
@@ -565,6 +568,7 @@ impl Node {
         }
         if !self.start.is_published() && self.may_publish() {
             self.start.publish(effects);
+            self.shared.machine.has_caught_up = true;
         }
 
         let (is_leader, leader, term) = (self.is_leader(), self.leader(), self.term());

@@ -153,6 +153,7 @@ impl Node {
     /// Proposes a client's membership change. Outside of a trial, changes of URLs are ordinary commands, because they
     /// don't affect raft's configuration.
     pub(super) fn change_members(&mut self, token: ClientToken, change: MemberChange) {
+        let client = self.shared.machine.proposals.take_client();
         if let (MemberChange::Update { id, peer_urls }, false) = (&change, self.is_in_trial()) {
             if let Err(rejection) = self.shared.machine.members.validate(&change) {
                 let outcome = ProposalOutcome::Members(Err(rejection));
@@ -161,12 +162,13 @@ impl Node {
             }
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
             let record = MemberRecord { id: *id, name: "", peer_urls, client_urls: Vec::new() };
+            self.shared.machine.proposals.next_is_from(client);
             self.propose(token, Command::UpdateMember(record));
         } else if let Some(failure) =
             self.shared.format_rejection(level_of_change(&change)).filter(|_| !self.is_in_trial())
         {
             self.fail(token, failure);
-        } else if !self.reconfig.push(token, change, self.shared.tick) {
+        } else if !self.reconfig.push_from(client, token, change, self.shared.tick) {
             self.fail(token, ProposalFailure::NotProposed);
         }
     }

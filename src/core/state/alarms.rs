@@ -13,11 +13,13 @@ use ringd_storage::snapshot::push_item;
 pub struct Alarms {
     active: BTreeSet<AlarmRecord>,
     disarm_count: u64,
+    has_changed: bool,
 }
 
 impl Alarms {
     /// Activates or deactivates an alarm. Returns the alarm, or `None` if an alarm to be deactivated wasn't active.
     pub fn set(&mut self, alarm: AlarmRecord, is_on: bool) -> Option<AlarmRecord> {
+        self.has_changed = self.active.contains(&alarm) != is_on;
         if is_on {
             self.active.insert(alarm);
             Some(alarm)
@@ -25,6 +27,11 @@ impl Alarms {
             self.disarm_count += u64::from(alarm.kind == AlarmKind::NoSpace);
             self.active.take(&alarm)
         }
+    }
+
+    /// Whether the last call of [`Self::set`] had an effect. Not part of the replicated state.
+    pub(crate) const fn has_changed(&self) -> bool {
+        self.has_changed
     }
 
     /// The number of requests to deactivate NOSPACE since the state was loaded. Not part of the replicated state.

@@ -6,6 +6,7 @@
 //!    clock.
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
+use bytes::Bytes;
 use ringd_storage::change_index::NotedState;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
@@ -14,7 +15,7 @@ use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord};
-use ringd_storage::payload::{ComparisonRecord, FormatLevel, KeyWrite, MemberRecord, ProposalId};
+use ringd_storage::payload::{AlarmKind, ComparisonRecord, FormatLevel, KeyWrite, MemberRecord, ProposalId};
 use ringd_storage::snapshot::push_item;
 
 use super::alarms::Alarms;
@@ -22,7 +23,7 @@ use super::erasure::Erasure;
 use super::install::State;
 use super::root_account::{self, OtherApi};
 use crate::cluster::member_entry::{MemberEntry, update_member};
-use crate::cluster::membership::{MemberRejection, Membership};
+use crate::cluster::membership::{MemberChange, MemberRejection, Membership};
 use crate::effects::{Effects, Notice};
 use crate::etcd::apply::{EtcdRules, Progress, compared_value};
 use crate::etcd::change::EtcdChange;
@@ -36,7 +37,7 @@ use crate::raft::replica::Replica;
 use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, Store};
 use crate::v3::auth::AccessRequest;
-use crate::v3::{ApplyContext, KeyValue, Mvcc, NeededValues, WithoutValue};
+use crate::v3::{ApplyContext, Body, KeyValue, Mvcc, NeededValues, WithoutValue};
 
 /// The state as of the last applied entry.
 pub struct Machine {
@@ -72,6 +73,8 @@ pub struct Machine {
     compared: NeededValues,
     /// `None` unless the member has a change index.
     pub(crate) notes: Option<NoteTaker>,
+    /// Whether the entries from before the start are applied, so that further changes are news.
+    pub(crate) has_caught_up: bool,
 
     // Only the released `Machine::apply` in `compat.rs` uses the fields below.
     /// The last membership change of this member's clients that was applied or rejected.
@@ -147,6 +150,7 @@ impl Machine {
             unfinished: None,
             compared: NeededValues::default(),
             notes: None,
+            has_caught_up: false,
         }
     }
 
@@ -510,6 +514,9 @@ impl Machine {
             Command::Align(revision) => {
                 // Two leaders may have proposed one.
                 if awaited_alignment {
+                    if self.alarms.is_on(AlarmKind::NoSpace) {
+                        self.report_change(entry, proposal.id, effects);
+                    }
                     self.apply_alignment(RaftIndex::new(entry.index), *revision, effects);
                 }
                 None
@@ -546,8 +553,44 @@ impl Machine {
             let context = ApplyContext { at: proposal.at, term: Term::new(entry.term), is_awaited: false };
             self.share_root_password(&other_api, context, effects);
         }
+        if outcome.as_ref().is_some_and(|outcome| self.is_reported(&proposal.command, outcome)) {
+            self.report_change(entry, proposal.id, effects);
+        }
         self.complete(proposal.id, outcome, effects);
         Ok(applied)
+    }
+
+    /// Whether a command with this outcome needs a [`Notice::Changed`].
+    #[inline]
+    const fn is_reported(&self, command: &Command<'_>, outcome: &ProposalOutcome) -> bool {
+        match outcome {
+            ProposalOutcome::V3(Ok(response)) => matches!(response.body, Body::Auth | Body::Compact),
+            // Of etcd's entries, only the proposer gets this outcome. `apply_etcd` reports them on all members.
+            ProposalOutcome::Auth(Ok(_)) => !matches!(command, Command::Etcd(_)),
+            ProposalOutcome::Members(Ok(())) => true,
+            ProposalOutcome::Alarm(Some(_)) => self.alarms.has_changed(),
+            _ => false,
+        }
+    }
+
+    fn is_news(&self, proposal: Option<ProposalId>) -> bool {
+        self.has_caught_up || proposal.is_some_and(|id| self.proposals.is_own(id))
+    }
+
+    #[cold]
+    pub(crate) fn report_change(&self, entry: &Entry, proposal: ProposalId, effects: &mut Effects) {
+        if self.is_news(Some(proposal)) {
+            let index = RaftIndex::new(entry.index);
+            effects.notices.push(Notice::Changed { index, data: entry.data.clone(), client: entry.context.clone() });
+        }
+    }
+
+    /// Reports the membership change that is being applied.
+    fn report_member_change(&self, change: MemberChange, proposal: Option<ProposalId>, effects: &mut Effects) {
+        if self.is_news(proposal) {
+            let index = self.applied.next();
+            effects.notices.push(Notice::MemberChanged { index, change, proposal, client: Bytes::new() });
+        }
     }
 
     /// The version whose value a write of the v2 API compares, if that is in a snapshot file. Fails until the value is read.
@@ -645,6 +688,9 @@ impl Machine {
         if let Some(change) = EtcdChange::of(entry) {
             let change = change.map_err(|error| error.to_string())?;
             let (id, verdict) = self.apply_etcd_change(&change, entry, replica, effects)?;
+            if verdict.is_ok() {
+                self.report_member_change(change.into_request(), Some(id), effects);
+            }
             return Ok(self.complete_change(id, verdict, effects));
         }
         let entry = MemberEntry::decode(entry)?;
@@ -670,6 +716,7 @@ impl Machine {
             } else if entry.waiter.is_some() {
                 effects.notices.push(Notice::LearnerPromoted);
             }
+            self.report_member_change(entry.request(), entry.waiter, effects);
             effects.notices.push(Notice::MembershipChanged);
         }
 

@@ -26,6 +26,14 @@ pub enum PermissionCheck {
     Ask(VerifyPlan),
 }
 
+impl PermissionCheck {
+    /// The user who has got the permission.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        if let Self::Granted(sender) = self { sender.user() } else { None }
+    }
+}
+
 /// The kind of access to a key.
 #[derive(Clone, Copy, Debug)]
 pub struct PermissionRequest {

@@ -160,6 +160,11 @@ impl Frontend {
         }))
     }
 
+    /// Logs how many messages were omitted, when that is due. Must be called once a second, and when the process stops.
+    pub fn report_omitted(&self, is_last: bool) {
+        self.member.changes.tick(is_last);
+    }
+
     /// Whether clients are served. Everything that was acknowledged before the start is applied before that.
     #[inline]
     pub fn is_ready(&self) -> bool {

@@ -16,4 +16,5 @@ pub mod raw;
 pub mod readiness;
 pub mod ring;
 pub(crate) mod supervisor;
+pub mod throttle;
 pub mod worker;

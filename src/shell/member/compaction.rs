@@ -17,8 +17,8 @@ use ringd_storage::payload::v3_auth::By;
 use super::driver::{LocalMember, NO_CLIENT};
 use crate::config::v3::AutoCompaction;
 use crate::core::disk::log_manager::{Admission, SizeChange};
-use crate::core::input::Input;
 use crate::core::v3::auth::ROOT;
+use crate::history::audit::own_client;
 use crate::shell::host::clock;
 
 /// Upper bound for the size of a compaction in the log.
@@ -99,7 +99,7 @@ pub async fn run(member: Rc<LocalMember>, keep: AutoCompaction) {
                 Some(revision) => Command::V3By { by: By { user: ROOT, revision }, write },
                 None => Command::V3(write),
             };
-            member.input(Input::Propose { token: NO_CLIENT, command });
+            member.propose(NO_CLIENT, command, own_client("auto-compaction"), clock::now());
         }
         schedule.last = now;
     }

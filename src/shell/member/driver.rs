@@ -15,6 +15,7 @@ use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::payload::command::Command;
 
+use super::changes::{self, ChangeLog};
 use super::client_outbox::ClientOutbox;
 use super::index::{self, IndexThread};
 use super::log::Disk;
@@ -103,6 +104,7 @@ pub struct LocalMember {
     pub signals: Signals,
     pub snapshots: SnapshotWork,
     pub outbox: ClientOutbox,
+    pub changes: ChangeLog,
     /// Whether this member was removed from the cluster. It then serves no clients, but takes part in raft while other
     /// members need it.
     pub is_removed: Cell<bool>,
@@ -146,6 +148,7 @@ impl LocalMember {
             leadership: Leadership { since, elected: Cell::default(), lost: Cell::default(), election_timeout },
             signals: Signals::default(),
             snapshots: SnapshotWork::default(),
+            changes: ChangeLog::default(),
             is_removed: Cell::new(false),
             differed_at: Cell::new(RaftIndex::ZERO),
             applied: Arc::default(),
@@ -379,6 +382,12 @@ impl LocalMember {
                 metrics::add(&self.metrics.learner_promotions, u64::from(self.node.borrow().is_leader()));
             }
             Notice::MembershipChanged => self.peers.changed.notify(),
+            Notice::Changed { index, data, client } => {
+                self.changes.log_entry(&self.node.borrow(), *index, data, client)
+            }
+            Notice::MemberChanged { index, change, proposal, client } => {
+                changes::log_member_change(&self.node.borrow(), *index, change, *proposal, client);
+            }
             Notice::PermissionsChanged => self.outbox.wake_all(),
             Notice::Removed => {
                 self.is_removed.set(true);

@@ -11,6 +11,7 @@
 //! | `etcd` | etcd's WAL and checkpoints in a trial |
 
 pub mod archive;
+pub mod changes;
 pub mod client_outbox;
 pub mod compaction;
 pub mod differing;

@@ -9,7 +9,7 @@ use crate::core::raft::delays::{Cause, MemberDelay};
 
 const MANUAL: &str = "slow-members.md in the manual describes what to do";
 
-fn describe(node: &Node, id: MemberId) -> String {
+pub(super) fn describe(node: &Node, id: MemberId) -> String {
     match node.known_members().get(id).filter(|member| !member.name.is_empty()) {
         Some(member) => format!("member {} ({id})", member.name.escape_debug()),
         None => format!("member {id}"),

@@ -31,7 +31,7 @@ use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::unavailable;
+use crate::shell::clients::service::{permissions, unavailable};
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::memory::requests::RequestMemory;
@@ -307,6 +307,13 @@ impl Calls {
         let token = self.expect_result(call, purpose);
         let trace = self.get(call).and_then(|call| call.trace());
         self.propose_with(token, trace, command);
+    }
+
+    /// Like [`Self::propose`], for a call that root of either API may make.
+    pub fn propose_as_root(&mut self, call: CallId, purpose: WritePurpose, command: Command<'_>) {
+        let token = self.expect_result(call, purpose);
+        let client = permissions::sign_root_call(self, call);
+        self.front.member.propose(token, command, client, self.now());
     }
 
     /// Proposes a write, and ignores the result.

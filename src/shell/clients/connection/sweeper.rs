@@ -22,6 +22,7 @@ pub async fn run(front: &'static Frontend, timeouts: Timeouts) {
         Timer::new(STEP).await;
         let second = front.second.get().wrapping_add(1);
         front.second.set(second);
+        front.report_omitted(false);
         free_memory(front, second).await;
         wake_where(front, |conn| conn.deadline.check(&timeouts, second) || conn.results.is_check_due(second)).await;
     }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use ringd_storage::payload::v3::KeyRange;
 
 use crate::api::access::{self, Requirement};
@@ -89,6 +90,26 @@ fn check_root(calls: &mut Calls, id: CallId) -> Result<Option<Next>, Status> {
             Err(if has_token { status::PERMISSION_DENIED } else { status::USER_NAME_EMPTY })
         }
     }
+}
+
+/// Describes the client of a call that needs root of either API. Its command doesn't name the user.
+pub fn sign_root_call(calls: &mut Calls, id: CallId) -> Bytes {
+    let call = calls.get(id);
+    let is_json = call.as_ref().is_some_and(|call| call.is_json());
+    let trace = call.as_ref().and_then(|call| call.trace());
+    let token = call.and_then(|call| call.token.clone());
+
+    let front = calls.front;
+    let node = front.member.node.borrow();
+    let proofs = Proofs::of_call(&calls.conn.caller, token, is_json, calls.now());
+    let check = front.access.to_root(&node, front.access.root_apis(&node), &proofs);
+    calls.conn.sign(check.user(), Some(&calls.agent), trace, front.log_clients)
+}
+
+/// The same for an HTTP request.
+pub fn sign_root_request(calls: &Calls, head: &RequestHead<'_>) -> Bytes {
+    let check = check_route(calls.front, &calls.conn, head, Requirement::Root);
+    calls.conn.sign(check.user(), head.user_agent, head.trace(), calls.front.log_clients)
 }
 
 /// Serves `Authenticate` while the v3 API has no auth. Root of the v2 API gets a token for the calls that affect both APIs, because

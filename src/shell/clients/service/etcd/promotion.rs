@@ -94,6 +94,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, id: &[u8], out: &mut Vec<u8
         _ if calls.admit(ClientWrite::Administration, id.len()).is_err() => (503, "the log has no space\n"),
         (Some(learner), PermissionCheck::Granted(_)) => {
             let token = calls.expect_result(call.id, WritePurpose::Http(Form::Promotion, call.context));
+            front.member.input(Input::Sender { client: permissions::sign_root_request(calls, &call.request.head) });
             front.member.input(Input::Members { token, change: MemberChange::Promote(learner) });
             return Next::ServedAlone;
         }

@@ -1,5 +1,6 @@
 //! Users, roles, changes of members, and the log level in the v2 API.
 
+use bytes::Bytes;
 use ringd_storage::payload::AuthWrite;
 use ringd_storage::payload::command::Command;
 
@@ -239,7 +240,8 @@ impl AdminCall<'_> {
                 }
                 let form = Form::Members(Box::new(change.clone()));
                 let verdict = self.calls.admit(ClientWrite::Administration, body.len());
-                self.propose(form, verdict, |token| Input::Members { token, change })
+                let client = permissions::sign_root_request(self.calls, &self.call.request.head);
+                self.propose(form, verdict, client, |token| Input::Members { token, change })
             }
             Err(error) => self.reject(&error),
         }
@@ -257,26 +259,33 @@ impl AdminCall<'_> {
             }
         }
 
-        let client = {
+        let client = if matches!(write, AuthWrite::Enable) {
+            // Only root of the v3 API can have proven who it is.
+            permissions::sign_root_request(self.calls, head)
+        } else {
             let node = front.member.node.borrow();
             let sender = front.access.identify(&node, Api::V2, &Proofs::of_v2_request(&conn.caller, head));
             conn.sign(sender.user(), head.user_agent, head.trace(), front.log_clients)
         };
         let can_grow = front.member.node.borrow().auth().can_grow(&write);
         let verdict = self.calls.admit(ClientWrite::Auth { can_grow }, bytes);
-        self.propose(Form::Auth, verdict, |token| {
-            front.member.input(Input::Sender { client });
-            Input::Propose { token, command: Command::Auth(write) }
-        })
+        self.propose(Form::Auth, verdict, client, |token| Input::Propose { token, command: Command::Auth(write) })
     }
 
     /// Proposes a change. Later requests of an HTTP/1 connection wait for the result, which may concern their
     /// permissions.
-    fn propose<'w>(&mut self, form: Form, verdict: Verdict, input: impl FnOnce(ClientToken) -> Input<'w>) -> Next {
+    fn propose<'w>(
+        &mut self,
+        form: Form,
+        verdict: Verdict,
+        client: Bytes,
+        input: impl FnOnce(ClientToken) -> Input<'w>,
+    ) -> Next {
         match verdict {
             _ if unavailable::refuses_write(self.calls.front, verdict) => self.refuse(),
             Ok(()) => {
                 let token = self.calls.expect_result(self.call.id, WritePurpose::Http(form, self.call.context));
+                self.calls.front.member.input(Input::Sender { client });
                 self.calls.front.member.input(input(token));
                 Next::ServedAlone
             }

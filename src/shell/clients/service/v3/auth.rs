@@ -17,7 +17,7 @@ use crate::core::v3::{Body, Response};
 use crate::shell::auth::passwords::{PasswordResult, PasswordTask, TokenRequest};
 use crate::shell::auth::tokens::{self, Tokens};
 use crate::shell::clients::CallId;
-use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
 use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::results::WorkResult;
 use crate::shell::clients::call::writers::WritePurpose;
@@ -40,6 +40,7 @@ pub fn serve(
     let work = calls.get(id).and_then(|call| call.work.take());
     let given_hash;
     let change = match auth::parse_call(method, message)? {
+        AuthCall::Change(Change::Enable) => return enable(calls, id, message.len()),
         AuthCall::Change(change) => change,
         AuthCall::SetPassword { user, password, is_new } => {
             given_hash = auth::parse_hash(method, message)?;
@@ -72,6 +73,18 @@ pub fn serve(
         }
     };
     kv::propose(calls, id, WritePurpose::Auth, Write::Auth(change), message.len())
+}
+
+/// Unlike the other changes, this one may come from root of the v2 API.
+fn enable(calls: &mut Calls, id: CallId, bytes: usize) -> CallResult {
+    let write = Write::Auth(Change::Enable);
+    if !kv::admit(calls, id, &write, bytes, bytes)? {
+        return Ok(Next::AfterRoom);
+    }
+
+    let login = calls.get(id).and_then(|call| call.login.clone());
+    calls.propose_as_root(id, WritePurpose::Auth, in_name_of(login.as_deref(), write));
+    Ok(Next::Served)
 }
 
 fn authenticate(

@@ -17,6 +17,7 @@ use super::kv::origin;
 use crate::core::outcome::ProposalOutcome;
 use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::service::etcd::{leases, promotion};
+use crate::shell::clients::service::permissions;
 
 /// `MemberList`. The response contains the members that this member knows. A linearizable request waits for
 /// `is_current`: a ReadIndex has succeeded since the request arrived. A sole voter needs no wait.
@@ -41,6 +42,7 @@ pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> 
 
     calls.administrate(message.len(), |calls| {
         let token = calls.expect_result(id, WritePurpose::Members(Box::new(change.clone())));
+        front.member.input(Input::Sender { client: permissions::sign_root_call(calls, id) });
         front.member.input(Input::Members { token, change });
     })
 }

@@ -92,7 +92,7 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
         }
     };
     let command = Command::Alarm { alarm, is_on };
-    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Maintenance, command))
+    calls.administrate(message.len(), |calls| calls.propose_as_root(id, WritePurpose::Maintenance, command))
 }
 
 /// Answers a request of `Alarm`.
