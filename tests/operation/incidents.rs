@@ -192,3 +192,37 @@ fn frequent_compactions_are_counted_and_automatic_ones_name_the_member() {
     server.wait_for_log("compacted the v3 keys at revision 32; asked by member default (");
     server.wait_for_log(") itself (auto-compaction)");
 }
+
+#[test]
+fn failed_logins_are_logged_at_a_limited_rate_and_without_passwords() {
+    let instance = Instance::new();
+    let server = instance.start();
+    let client = instance.grpc();
+    client.add_user("al").expect("a user");
+    add_v2_user(&instance, "root");
+    client.enable_auth(&[]);
+    change(&instance, &basic("root", "root"), "PUT /v2/auth/enable", &Value::Null);
+
+    // Each password is wrong in one API, but the request accepts root of either.
+    for password in ["root", PASSWORD] {
+        change(&instance, &basic("root", password), "GET /debug/vars", &Value::Null);
+    }
+    refuse(&instance, &basic("root", "s3cret-2"), "GET /debug/vars", &Value::Null);
+    refuse(&instance, &basic("root", "s3cret-2"), "GET /v2/auth/users", &Value::Null);
+
+    (0..100).for_each(|_| assert!(client.log_in(PASSWORD, "root").is_err()));
+    refuse(&instance, "", "POST /v3/auth/authenticate", &json!({"name": "al", "password": "s3cret-2"}));
+    drop(client);
+
+    let log = stop(server);
+    let lines = |text: &str| log.matches(&format!("WARN failed login of {text}")).count();
+    assert_eq!(lines(r#"the user "root" at 127.0.0.1: wrong password"#), 2, "{log}");
+    assert_eq!(lines(r#"the user "al" at 127.0.0.1: wrong password"#), 1, "{log}");
+    assert!(!log.contains("s3cret"), "{log}");
+
+    // On a busy machine, the attempts take several periods.
+    let counts = log.lines().filter_map(|line| line.split_once(" further failed logins")?.0.rsplit(' ').next());
+    let omitted: Vec<usize> = counts.map(|count| count.parse().expect("a number")).collect();
+    assert_eq!(lines("a client at 127.0.0.1: no such user") + omitted.iter().sum::<usize>(), 100, "{log}");
+    assert!(!omitted.is_empty(), "{log}");
+}

@@ -104,6 +104,16 @@ impl AccessControl {
         identify(&self.credentials, &self.tokens, node, api, proofs)
     }
 
+    /// Like [`Self::identify`], for a request that accepts the users of all `apis`.
+    pub(super) fn identify_among(&self, node: &Node, api: Api, apis: &[Api], proofs: &Proofs<'_>) -> Sender {
+        let mut sender = self.identify(node, api, proofs);
+        if let Sender::Unknown(plan) = &mut sender {
+            let may_accept = |other| matches!(self.identify(node, other, proofs), Sender::User(_) | Sender::Unknown(_));
+            plan.has_other_chance = apis.iter().any(|other| *other != api && may_accept(*other));
+        }
+        sender
+    }
+
     /// Checks the access to a key. Must only be called if authentication is enabled.
     #[must_use]
     pub fn to_key(
@@ -141,7 +151,7 @@ impl AccessControl {
     pub fn to_root(&self, node: &Node, apis: &[Api], proofs: &Proofs<'_>) -> PermissionCheck {
         let mut check = PermissionCheck::Granted(Sender::Guest);
         for &api in apis.iter().filter(|api| api.has_auth(node)) {
-            check = match (self.identify(node, api, proofs), check) {
+            check = match (self.identify_among(node, api, apis, proofs), check) {
                 (sender, _) if sender.is_root(api, node) => return PermissionCheck::Granted(sender),
                 (_, PermissionCheck::Ask(plan)) | (Sender::Unknown(plan), _) => PermissionCheck::Ask(plan),
                 _ => PermissionCheck::Denied,

@@ -147,6 +147,16 @@ pub struct VerifyPlan {
     password: Vec<u8>,
     /// `None` if the user doesn't exist.
     hash: Option<String>,
+    /// Whether the request also tries the password in the other API, which accepts it or may still do so.
+    pub(super) has_other_chance: bool,
+}
+
+impl VerifyPlan {
+    /// The user whose login has failed if the password is wrong.
+    #[must_use]
+    pub fn user_at_stake(&self) -> Option<&str> {
+        (!self.has_other_chance).then_some(&self.user)
+    }
 }
 
 impl std::fmt::Debug for VerifyPlan {
@@ -277,6 +287,7 @@ impl Credentials {
             hash: api.password_hash(node, &credentials.user).map(str::to_owned),
             user: credentials.user,
             password: credentials.password,
+            has_other_chance: false,
         })
     }
 
@@ -351,7 +362,7 @@ impl Credentials {
         plan: VerifyPlan,
     ) -> Result<Option<Rejection>, TooManyWaiting> {
         let Some(turn) = self.turn(plan.hash.as_deref(), address, presence).await? else { return Ok(None) };
-        let VerifyPlan { api, fingerprint, version, user, password, hash } = plan;
+        let VerifyPlan { api, fingerprint, version, user, password, hash, .. } = plan;
         {
             // A request before this one may have had the same credentials, or the user was changed.
             let node = node.borrow();

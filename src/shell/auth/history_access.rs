@@ -108,7 +108,8 @@ impl HistoryReader {
             return Err(Obstacle::TurnedOff(NO_V2));
         }
 
-        let sender = |api| match access.root_apis(node).contains(&api).then(|| access.identify(node, api, proofs)) {
+        let with_auth = access.root_apis(node);
+        let sender = |api| match with_auth.contains(&api).then(|| access.identify_among(node, api, with_auth, proofs)) {
             Some(Sender::Unknown(plan)) => Err(Obstacle::Verify(plan)),
             sender => Ok(sender.unwrap_or(Sender::Guest)),
         };

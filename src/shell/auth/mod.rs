@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod credentials;
+pub mod failures;
 pub mod history_access;
 pub mod identity;
 pub mod passwords;

@@ -16,6 +16,7 @@ use crate::api::v3::rpc::Method;
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
 use crate::shell::auth::access::AccessControl;
+use crate::shell::auth::failures::FailedLogins;
 use crate::shell::auth::passwords::Passwords;
 use crate::shell::clients::service::ops::console_keys::Decoder;
 use crate::shell::host::process;
@@ -64,6 +65,7 @@ pub struct Frontend {
     /// Identifies clients, and checks their permissions.
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,
+    pub failed_logins: FailedLogins,
     /// The details about a client that are stored with raft log entries.
     pub log_clients: LogClients,
     /// The version of etcd in responses to clients.
@@ -130,6 +132,7 @@ impl Frontend {
             connections: RefCell::default(),
             access: options.access,
             passwords: options.passwords,
+            failed_logins: FailedLogins::default(),
             log_clients: options.log_clients,
             etcd_version: options.etcd_version,
             cluster_token: options.cluster_token,
@@ -163,6 +166,7 @@ impl Frontend {
     /// Logs how many messages were omitted, when that is due. Must be called once a second, and when the process stops.
     pub fn report_omitted(&self, is_last: bool) {
         self.member.changes.tick(is_last);
+        self.failed_logins.tick(is_last);
     }
 
     /// Whether clients are served. Everything that was acknowledged before the start is applied before that.

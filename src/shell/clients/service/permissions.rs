@@ -203,7 +203,12 @@ pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
         let presence = || ConnectionHandle::presence(&conn);
+        let user = plan.user_at_stake().map(str::to_owned);
         let verified = front.access.credentials.verify(&front.member.node, from, presence, plan).await;
+        if let (Ok(Some(_)), Some(user)) = (&verified, user) {
+            front.failed_logins.log(&front.member.node.borrow(), &user, from);
+        }
+
         match (verified, conn.upgrade()) {
             (Err(_), _) => return WorkResult::TooManyWaiting,
             (Ok(Some(rejection)), Some(conn)) => conn.caller.reject(rejection),

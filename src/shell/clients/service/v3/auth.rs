@@ -113,10 +113,16 @@ fn authenticate(
         return Ok(Next::Served);
     }
 
+    let address = calls.conn.address.get();
+    let fail = |status| {
+        front.failed_logins.log(&node, user, address);
+        Err(status)
+    };
+
     let found = auth.user(user);
     let hash = found.and_then(StoredUser::password_hash);
     if found.is_some() && hash.is_none() {
-        return Err(status::NO_PASSWORD_USER);
+        return fail(status::NO_PASSWORD_USER);
     }
 
     let by = By { user, revision: auth.revision() };
@@ -124,7 +130,7 @@ fn authenticate(
         Some(WorkResult::Password(PasswordResult::Correct { hash: verified, token })) if hash == Some(verified) => {
             token
         }
-        Some(WorkResult::Password(PasswordResult::Wrong)) => return Err(status::AUTH_FAILED),
+        Some(WorkResult::Password(PasswordResult::Wrong)) => return fail(status::AUTH_FAILED),
         Some(WorkResult::TooManyWaiting) => return Err(status::TOO_MANY_REQUESTS),
         Some(WorkResult::Password(PasswordResult::NotSigned(error))) => {
             return Err(Status::new(Code::Unknown, format!("auth: {error}")));
