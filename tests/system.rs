@@ -20,6 +20,7 @@ pub mod cluster {
     pub mod transactions;
 
     mod archives;
+    mod causes;
     mod comparison;
     mod copies;
     mod discovery;

@@ -108,7 +108,15 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("etcdserver", &["ringd::shell", "ringd_core"]),
     ("proxy/httpproxy", &["ringd::shell::proxy", "ringd::shell::memory::proxy"]),
     ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::bootstrap"]),
-    ("raft", &["ringd::shell::member::driver", "ringd::shell::host::ending", "ringd_core"]),
+    (
+        "raft",
+        &[
+            "ringd::shell::member::driver",
+            "ringd::shell::member::elections",
+            "ringd::shell::host::ending",
+            "ringd_core",
+        ],
+    ),
     (
         "rafthttp",
         &[

@@ -16,6 +16,7 @@ use crate::event::{
 #[cfg(doc)]
 use crate::input::Input;
 use crate::outcome::ProposalResponse;
+use crate::raft::causes::{Departure, ElectionCause};
 use crate::raft::delays::MemberDelay;
 use crate::raft::entries::Append;
 use crate::raft::message::{MessageRejection, PeerMessage};
@@ -85,6 +86,10 @@ impl Effects {
 pub enum Notice {
     /// This node has become the leader.
     BecameLeader { term: Term },
+    /// This node asks for votes.
+    Campaigning(ElectionCause),
+    /// This leader begins a transfer `to` another member, or has left without a successor.
+    Departing { why: Departure, to: Option<MemberId> },
     /// There is a new leader, or the leader is unknown (identifier zero).
     LeaderChanged { leader: MemberId, term: Term },
     /// The cluster knows the current name and client URLs of this member, and this member has applied all entries that

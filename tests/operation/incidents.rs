@@ -226,3 +226,32 @@ fn failed_logins_are_logged_at_a_limited_rate_and_without_passwords() {
     assert_eq!(lines("a client at 127.0.0.1: no such user") + omitted.iter().sum::<usize>(), 100, "{log}");
     assert!(!omitted.is_empty(), "{log}");
 }
+
+#[test]
+fn the_old_leader_and_the_candidate_name_the_cause_of_an_election() {
+    let mut cluster = Cluster::new(3, &[]).started();
+    let first = cluster.leader();
+    let second = others(first)[0];
+    let assert_election = |cluster: &Cluster, former: usize, cause: &str| {
+        let line =
+            cluster.wait_for_log(cluster.leader(), &format!("an election, because the leader, member m{former} ("));
+        assert!(line.ends_with(cause), "{line}");
+    };
+    cluster.wait_for_log(first, "starting an election, because this member has had no leader since its start");
+
+    cluster.move_leader(second);
+    let line = cluster.wait_for_log(first, &format!("transferring the leadership to member m{second} ("));
+    assert!(line.contains("; asked by a client at 127.0.0.1"), "{line}");
+    assert_election(&cluster, first, "transfers the leadership to this member");
+
+    cluster.stop(second);
+    cluster.wait_for_log(second, "), because this member stops");
+    assert_election(&cluster, second, "transfers the leadership to this member");
+
+    cluster.restart(second);
+    cluster.wait_until_served(second);
+    let third = cluster.leader();
+    cluster.kill(third);
+    let line = cluster.wait_for_log(cluster.leader(), "has closed its connections");
+    assert!(line.contains(&format!("because the leader, member m{third} (")), "{line}");
+}

@@ -571,6 +571,7 @@ impl Node {
             self.shared.machine.has_caught_up = true;
         }
 
+        self.shared.replica.report_causes(&mut effects.notices);
         let (is_leader, leader, term) = (self.is_leader(), self.leader(), self.term());
         if !std::mem::replace(&mut self.was_leader, is_leader) && is_leader {
             effects.notices.push(Notice::BecameLeader { term });

@@ -19,6 +19,8 @@
 //!
 //! It may use `collections`, `cluster::membership`, `etcd`, `v2` and `v3`, to check and to encode entries.
 
+#[doc(hidden)]
+pub mod causes;
 pub mod delays;
 pub mod entries;
 pub mod message;

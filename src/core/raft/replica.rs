@@ -33,6 +33,7 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation, ProgressMutation};
 
+use super::causes::{Causes, Departure, ElectionCause};
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
 };
@@ -161,6 +162,7 @@ pub struct Replica {
     ended_term: Option<Term>,
     /// If that was this member, the tick from which it may campaign again.
     abstains_until: u64,
+    causes: Causes,
 }
 
 /// The restriction for the votes of a member that may have lost acknowledged entries ([`crate::raft::vote_guard`]).
@@ -235,6 +237,7 @@ impl Replica {
             gave_way_in: None,
             ended_term: None,
             abstains_until: 0,
+            causes: Causes::default(),
         };
         replica.set_election_timeout();
         Ok(replica)
@@ -266,7 +269,7 @@ impl Replica {
             self.raw.tick();
             if was_leader && !self.is_leader() {
                 // The quorum is silent, but may still be receiving this member's earlier appends.
-                self.ended_term = Some(self.term());
+                self.step_down(Departure::LostQuorum);
             }
         }
         self.set_election_timeout();
@@ -365,6 +368,9 @@ impl Replica {
             // The sender regards this node as the leader. Forwarding the message could lead to an endless loop.
             MessageType::MsgReadIndex if !self.is_leader() => return,
             MessageType::MsgRequestPreVote => self.meet_rival(&message),
+            MessageType::MsgTimeoutNow if message.term >= self.raw.raft.term => {
+                self.causes.expect(Term::new(message.term), ElectionCause::Handover(MemberId::new(message.from)));
+            }
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
             MessageType::MsgHeartbeatResponse => self.respond_to_snapshot_request(&message),
             MessageType::MsgSnapshot if ProgressMutation::DiscardSnapshot.is_on() => return,
@@ -707,11 +713,13 @@ impl Replica {
             let voters = raft.prs().conf().voters();
             let next =
                 raft.prs().iter().filter(|(id, _)| voters.contains(**id)).max_by_key(|(id, at)| (at.matched, **id));
-            if let Some(next) = next.map(|(&id, _)| id) {
+            let next = next.map(|(&id, _)| id);
+            if let Some(next) = next {
                 raft.send_timeout_now(next);
             }
             let term = raft.term;
             raft.become_follower(term, 0);
+            self.causes.depart(Term::new(term), Departure::Removal, next.map(MemberId::new));
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use ringd_storage::payload::command::Command;
 
 use super::changes::{self, ChangeLog};
 use super::client_outbox::ClientOutbox;
+use super::elections;
 use super::index::{self, IndexThread};
 use super::log::Disk;
 use super::outboxes::Peers;
@@ -340,6 +341,8 @@ impl LocalMember {
                 self.leadership.elected.set(Some(clock::monotonic()));
                 tracing::info!(%term, "became leader");
             }
+            Notice::Campaigning(cause) => elections::log_campaign(&self.node.borrow(), *cause),
+            Notice::Departing { why, to } => elections::log_departure(&self.node.borrow(), *why, *to),
             Notice::LeaderChanged { leader, term } => {
                 let has_leader = *leader != MemberId::default();
                 self.leadership.lost.set((!has_leader).then(clock::monotonic));

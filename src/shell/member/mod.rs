@@ -8,6 +8,7 @@
 //! | `snapshot`, `install`, `place` | writing and loading snapshots, and moving values to their files |
 //! | `values`, `repair` | reading values from the disk, the scrub, and requests for damaged values |
 //! | `index`, `erasure`, `archive` | the files of the key history and of the archive |
+//! | `changes`, `elections`, `slowness` | the log messages that explain an incident |
 //! | `etcd` | etcd's WAL and checkpoints in a trial |
 
 pub mod archive;
@@ -17,6 +18,7 @@ pub mod compaction;
 pub mod differing;
 mod disk_messages;
 pub mod driver;
+pub mod elections;
 pub mod erasure;
 pub mod etcd;
 pub mod index;

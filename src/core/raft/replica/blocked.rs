@@ -13,6 +13,7 @@ use ringd_storage::log::format::SnapshotMarker;
 use super::{Applying, Replica};
 use crate::effects::Effects;
 use crate::event::Install;
+use crate::raft::causes::Departure;
 use crate::raft::entries::{ChangeAction, proposed_change};
 use crate::raft::message::{MessageType, PeerMessage};
 
@@ -34,7 +35,7 @@ impl Replica {
             && !self.is_transferring()
             && let Some(to) = self.furthest_voter()
         {
-            self.transfer_leadership_to(to);
+            self.hand_over(to, Departure::Blocked);
         }
     }
 

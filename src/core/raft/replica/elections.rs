@@ -12,6 +12,8 @@ use ringd_storage::mix::splitmix;
 
 use super::Replica;
 use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::effects::Notice;
+use crate::raft::causes::{Departure, ElectionCause};
 use crate::raft::message::{MessageType, PeerMessage};
 
 /// The range of random election timeouts, as a percentage of the configured timeout of T ticks. Elections start after T + 1
@@ -33,9 +35,45 @@ impl Replica {
         self.raw.raft.become_follower(term.get(), 0);
         self.set_election_timeout();
 
-        self.ended_term = Some(term);
+        self.step_down(Departure::Slow);
         self.transfer_tick = Some(self.ticks);
         self.abstains_until = self.ticks + ABSTENTION_TIMEOUTS * self.election_ticks as u64;
+    }
+
+    /// Records that this member's leadership has ended without a successor.
+    pub(super) fn step_down(&mut self, why: Departure) {
+        let term = self.term();
+        self.ended_term = Some(term);
+        self.causes.depart(term, why, None);
+        self.causes.expect(term, ElectionCause::Resignation(self.id()));
+    }
+
+    /// Begins a transfer of the leadership, and records why.
+    pub(super) fn hand_over(&mut self, to: MemberId, why: Departure) {
+        self.causes.depart(self.term(), why, Some(to));
+        self.transfer_leadership_to(to);
+    }
+
+    /// Reports a departure or an election that has begun in this turn.
+    pub(crate) fn report_causes(&mut self, notices: &mut Vec<Notice>) {
+        if let Some((why, to)) = self.causes.take_departure() {
+            notices.push(Notice::Departing { why, to });
+        }
+
+        let raft = &self.raw.raft;
+        let term = Term::new(raft.term);
+        let cause = match raft.state {
+            StateRole::Follower if raft.leader_id == 0 => None,
+            StateRole::Follower => return self.causes.follow(term, MemberId::new(raft.leader_id)),
+            StateRole::PreCandidate => self.causes.campaign(term),
+            // The only voter wins within one turn.
+            StateRole::Candidate | StateRole::Leader => self.causes.campaign(Term::new(raft.term - 1)),
+        };
+        notices.extend(cause.map(Notice::Campaigning));
+
+        if self.is_leader() {
+            self.causes.expect(term, ElectionCause::NoWinner);
+        }
     }
 
     pub(super) fn has_just_resigned(&self) -> bool {
@@ -59,6 +97,11 @@ impl Replica {
 
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && raft.leader_id == member.get() {
+            let term = Term::new(raft.term);
+            let has_resigned = self.ended_term == Some(term);
+            let cause = if has_resigned { ElectionCause::Resignation } else { ElectionCause::Disconnection };
+            self.causes.expect(term, cause(member));
+
             raft.leader_id = 0;
             if raft.promotable() {
                 self.campaign();

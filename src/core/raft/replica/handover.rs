@@ -14,6 +14,7 @@ use super::Replica;
 use crate::effects::{Effects, Notice};
 use crate::event::ClientToken;
 use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::raft::causes::Departure;
 use crate::raft::delays::meter::{Meter, Timing};
 use crate::raft::delays::probation::Probation;
 use crate::raft::delays::succession::{Handovers, Tenure};
@@ -83,7 +84,7 @@ impl Handover {
                 && let Some(furthest) = replica.furthest_voter()
             {
                 let best = self.meter.delays().best_except(replica.id()).filter(|_| self.meter.is_suspect(furthest));
-                replica.transfer_leadership_to(best.map_or(furthest, |(_, member)| member));
+                replica.hand_over(best.map_or(furthest, |(_, member)| member), Departure::Stop);
             }
         }
 
@@ -166,7 +167,7 @@ impl Handover {
     /// Begins such a transfer.
     pub(crate) fn prefer(&mut self, replica: &mut Replica, member: MemberId) {
         self.probations.entry(member).or_default().restart();
-        replica.transfer_leadership_to(member);
+        replica.hand_over(member, Departure::Trial);
     }
 }
 

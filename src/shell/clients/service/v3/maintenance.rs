@@ -25,7 +25,9 @@ use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe::{failed_checks, has_no_space};
+use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
+use crate::shell::member::elections;
 use crate::shell::member::etcd::checkpoint;
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
@@ -187,6 +189,10 @@ pub fn move_leader(calls: &mut Calls, id: CallId, message: &[u8]) -> CallResult 
     if !is_voter {
         return Err(status::BAD_TRANSFEREE);
     }
+
+    let client = permissions::sign_root_call(calls, id);
+    elections::log_move(&member.node.borrow(), to, &client);
+
     let token = calls.expect_result(id, WritePurpose::Maintenance);
     member.input(Input::MoveLeader { token, to });
     Ok(Next::Served)
