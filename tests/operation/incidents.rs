@@ -255,3 +255,19 @@ fn the_old_leader_and_the_candidate_name_the_cause_of_an_election() {
     let line = cluster.wait_for_log(cluster.leader(), "has closed its connections");
     assert!(line.contains(&format!("because the leader, member m{third} (")), "{line}");
 }
+
+#[test]
+fn the_messages_of_raft_appear_at_the_level_debug_without_entries() {
+    let cluster = Cluster::new(2, &[]).started();
+    let leader = cluster.leader();
+    assert!(!cluster.log(leader).contains("raft: "), "{}", cluster.log(leader));
+
+    assert_eq!(cluster.request(leader, "PUT", "/config/local/log", r#"{"Level":"DEBUG"}"#).status, 204);
+    cluster.grpc(leader).put("s3cret-key", "s3cret-value");
+    cluster.grpc(leader).add_user("al").expect("a user");
+    cluster.move_leader(1 - leader);
+
+    cluster.wait_for_log(leader, "DEBUG raft: became follower at term ");
+    let log = cluster.log(leader);
+    assert!(!log.contains("s3cret") && !log.contains("$2a$") && !log.contains("entries {"), "{log}");
+}

@@ -304,6 +304,12 @@ impl Node {
         &self.shared.machine.members
     }
 
+    /// Passes the messages of raft-rs to `output`.
+    #[doc(hidden)]
+    pub fn set_raft_log(&self, output: crate::raft::logger::Output) {
+        self.shared.replica.set_log_output(output);
+    }
+
     /// Whether this member has reported [`Notice::Published`](crate::effects::Notice::Published).
     #[doc(hidden)]
     #[must_use]

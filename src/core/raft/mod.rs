@@ -23,6 +23,8 @@
 pub mod causes;
 pub mod delays;
 pub mod entries;
+#[doc(hidden)]
+pub mod logger;
 pub mod message;
 mod numbering;
 pub mod proposals;

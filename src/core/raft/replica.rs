@@ -37,6 +37,7 @@ use super::causes::{Causes, Departure, ElectionCause};
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
 };
+use super::logger::{Logger, Output};
 use super::message::{self, MESSAGE_BYTES_MAX, MessageRejection, MessageType, PeerMessage, Rejections, TERM_LEAP_MAX};
 use super::raft_log::{RaftLog, conf_state};
 use crate::effects::Effects;
@@ -163,6 +164,7 @@ pub struct Replica {
     /// If that was this member, the tick from which it may campaign again.
     abstains_until: u64,
     causes: Causes,
+    logger: Logger,
 }
 
 /// The restriction for the votes of a member that may have lost acknowledged entries ([`crate::raft::vote_guard`]).
@@ -205,8 +207,8 @@ impl Replica {
             max_committed_size_per_ready: COMMITTED_BYTES_PER_READY_MAX,
             ..raft::Config::default()
         };
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&config, start.log, &logger).map_err(|error| error.to_string())?;
+        let logger = Logger::default();
+        let raw = RawNode::new(&config, start.log, &logger.for_raft()).map_err(|error| error.to_string())?;
         let mut replica = Self {
             hard_state_term: raw.raft.term,
             raw,
@@ -238,9 +240,14 @@ impl Replica {
             ended_term: None,
             abstains_until: 0,
             causes: Causes::default(),
+            logger,
         };
         replica.set_election_timeout();
         Ok(replica)
+    }
+
+    pub(crate) fn set_log_output(&self, output: Output) {
+        self.logger.set_output(output);
     }
 
     /// Reports that one heartbeat interval has passed.

@@ -131,6 +131,8 @@ impl LocalMember {
         memory: MemoryLimits,
         election_timeout: Duration,
     ) -> Rc<Self> {
+        node.set_raft_log(elections::log_raft);
+
         let clock = Anchor::default();
         let since = Cell::new(clock.begun.1);
         Rc::new(Self {

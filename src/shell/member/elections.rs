@@ -1,5 +1,7 @@
 //! Log messages about the causes of elections. The old leader says why it leaves, and a candidate why it asks for votes.
 
+use std::fmt::Display;
+
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::client::Client;
 
@@ -49,4 +51,9 @@ pub fn log_move(node: &Node, to: MemberId, context: &[u8]) {
         let asker = describe_asker(node, &Client::decode(context).unwrap_or_default(), own);
         tracing::info!("transferring the leadership to {}; asked by {asker}", describe(node, to));
     }
+}
+
+/// Logs a message of raft-rs. Most of them concern elections.
+pub(super) fn log_raft(message: &dyn Display) {
+    tracing::debug!("raft: {message}");
 }
