@@ -88,6 +88,30 @@ fn a_member_continues_to_archive_if_the_disk_comes_after_its_rejoin() {
 }
 
 #[test]
+fn a_new_member_continues_to_archive_if_it_loses_its_disk_before_it_has_caught_up() {
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
+    let archive = cluster.scratch.path().join("archive");
+    let new = cluster.prepare_node();
+    cluster.nodes[new].flags.push(format!("--ringd-archive-dir={}", archive.display()));
+    cluster.add(0, new);
+
+    // Without a quorum, the cluster doesn't learn that the member has run, so its next start is no rejoin.
+    (1..3).for_each(|member| cluster.kill(member));
+    start(&mut cluster, new);
+    let is_piece = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "piece");
+    wait_until("an archived log", || files(&archive.join("member/wal")).iter().any(is_piece));
+    cluster.destroy(new);
+
+    (1..3).for_each(|member| cluster.restart(member));
+    put(&cluster, 0, "old");
+    start(&mut cluster, new);
+    cluster.wait_for_log(new, MOVED);
+    put(&cluster, new, "new");
+    cluster.stop(new);
+    assert_eq!(restored_keys(&archive), ["old", "new"]);
+}
+
+#[test]
 fn a_new_member_leaves_the_archive_of_a_current_member_alone() {
     let (mut cluster, archive) = archiving(&[]);
     wait_until_archived(&cluster, 2);
