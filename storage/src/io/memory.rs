@@ -175,6 +175,13 @@ impl MemoryMedium {
         dir.names.get(name).map(|file| lock(&file.inode).cached.clone())
     }
 
+    /// The number of bytes that have been read from a file.
+    #[doc(hidden)]
+    pub fn bytes_read(&self, name: &str) -> Option<u64> {
+        let dir = lock(&self.dir);
+        dir.names.get(name).map(|file| lock(&file.inode).bytes_read)
+    }
+
     /// Creates or replaces a file, which is durable at once.
     pub fn put_file(&self, name: &str, bytes: Vec<u8>) {
         let mut dir = lock(&self.dir);
@@ -385,6 +392,7 @@ struct Inode {
     /// See [`MemoryMedium::fail_reads`].
     unreadable: Vec<Range<u64>>,
     names: u32,
+    bytes_read: u64,
 }
 
 #[derive(Debug)]
@@ -459,13 +467,14 @@ impl StoredFile for MemoryFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let inode = lock(&self.inode);
+        let mut inode = lock(&self.inode);
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(inode.cached.len());
         let count = buffer.len().min(inode.cached.len() - start);
         if inode.unreadable.iter().any(|bad| bad.start.max(start as u64) < bad.end.min((start + count) as u64)) {
             return Err(device_error());
         }
         buffer[..count].copy_from_slice(&inode.cached[start..start + count]);
+        inode.bytes_read += count as u64;
         Ok(count)
     }
 

@@ -480,15 +480,16 @@ fn read_log<M: Medium>(
     let list = |source| WalkError::Io { what: "list", file: snap_dir.path_of(""), source };
     let mut candidates = snapshot::list(snap_dir).map_err(list)?;
     let must_catch_up = walk::names(wal_dir)?.must_catch_up;
+    let mut damaged = snapshot::DamagedFiles::default();
     loop {
         // Tries the snapshots from the newest to the oldest, and finally the log without a snapshot.
         let candidate = candidates.pop();
         let meta = match &candidate {
             None => None,
-            Some((_, name)) => match read(name) {
+            Some((_, name)) => match damaged.read(snap_dir, name, || read(name)) {
                 Ok(meta) => Some(meta),
-                Err(error) => {
-                    passed_over.push(error.to_string());
+                Err(message) => {
+                    passed_over.push(message);
                     continue;
                 }
             },

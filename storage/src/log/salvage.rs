@@ -4,6 +4,8 @@
 //! Frames after a missing one are only used if a snapshot contains all entries before them, because the missing frame may have
 //! replaced entries.
 
+use std::cmp::Reverse;
+
 use super::format::{HardState, Identity, SnapshotMarker};
 use super::frames::Frames;
 use super::record::{Entry, Record};
@@ -12,7 +14,7 @@ use crate::ids::{MemberId, RaftIndex, Term, UnixNanos, WalIndex};
 use crate::io::medium::Medium;
 use crate::payload::command::Proposal;
 use crate::payload::members::Members;
-use crate::snapshot::{self, SnapshotMeta, SnapshotReader};
+use crate::snapshot::{self, DamagedFiles, SnapshotMeta, SnapshotReader};
 
 /// The content of a data directory, from which another one can be written.
 #[derive(Debug)]
@@ -142,6 +144,31 @@ fn read_runs<M: Medium>(wal_dir: &M) -> Result<(Option<Identity>, Vec<EntryRun>)
     Ok((owner, runs))
 }
 
+/// A snapshot, or none, and the entries that continue it.
+struct Candidate<'a> {
+    snapshot: Option<&'a String>,
+    /// The last entry of the snapshot.
+    covered: RaftIndex,
+    /// The position of the run with the entries.
+    run: Option<usize>,
+    last: RaftIndex,
+}
+
+/// Combines each snapshot with its longest run. The latest entry comes first, and then the newest snapshot.
+fn candidates<'a>(snapshots: &'a [(SnapshotMarker, String)], runs: &[EntryRun]) -> Vec<Candidate<'a>> {
+    let combine = |(marker, snapshot): (SnapshotMarker, Option<&'a String>)| {
+        let fitting = runs.iter().enumerate().filter(|(_, run)| run.continues(marker));
+        let longest = fitting.min_by_key(|(_, run)| Reverse(run.last()));
+        let last = longest.map_or(marker.index, |(_, run)| run.last());
+        Candidate { snapshot, covered: marker.index, run: longest.map(|(position, _)| position), last }
+    };
+
+    let bases = snapshots.iter().map(|(marker, name)| (*marker, Some(name)));
+    let mut candidates: Vec<_> = bases.chain([(SnapshotMarker::default(), None)]).map(combine).collect();
+    candidates.sort_by_key(|candidate| Reverse((candidate.last, candidate.covered)));
+    candidates
+}
+
 /// Finds the state with the highest raft index that can be restored from a directory.
 ///
 /// # Errors
@@ -150,40 +177,42 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
     let (owner, mut runs) = read_runs(wal_dir)?;
     let list = |source| WalkError::Io { what: "list", file: snap_dir.path_of(""), source };
     let named = snapshot::list(snap_dir).map_err(list)?;
-    let is_ours = |meta: &SnapshotMeta| owner.is_none_or(|owner| owner.cluster == meta.identity.cluster);
-    let usable = named.into_iter().filter_map(|(_, name)| Some((snapshot::verify_blocks(snap_dir, &name).ok()?, name)));
-    let snapshots: Vec<(SnapshotMeta, String)> = usable.filter(|(meta, _)| is_ours(meta)).collect();
-    let Some(identity) = owner.or_else(|| snapshots.last().map(|(meta, _)| meta.identity)) else {
+
+    // Each check reads the whole state, and there can be hundreds of layers. So only the snapshots that matter are checked.
+    let mut damaged = DamagedFiles::default();
+    let mut if_usable = |name: &String| {
+        let meta = damaged.read(snap_dir, name, || snapshot::verify_blocks(snap_dir, name)).ok()?;
+        owner.is_none_or(|owner| owner.cluster == meta.identity.cluster).then(|| (meta, name.clone()))
+    };
+    let newest_usable = named.iter().rev().find_map(|(_, name)| if_usable(name));
+    let Some(identity) = owner.or_else(|| newest_usable.as_ref().map(|(meta, _)| meta.identity)) else {
         return Err(WalkError::Empty(wal_dir.path_of("").trim_end_matches('/').to_owned()));
     };
 
-    // Combines each snapshot with each run. The best state has the latest entry. Among states with the same latest entry, it is
-    // the one with the newest snapshot that has no damaged values, or else with the newest snapshot.
-    let bases = std::iter::once(None).chain(snapshots.iter().map(Some));
-    let (mut best, mut best_reach) = ((None, None), (RaftIndex::ZERO, true, RaftIndex::ZERO));
-    for base in bases {
-        let marker = base.map_or_else(SnapshotMarker::default, |(meta, _)| meta.marker);
-        let is_intact = base.is_none_or(|(_, name)| snapshot::verify_state(snap_dir, name).is_ok());
-        let fitting = runs.iter().enumerate().filter(|(_, run)| run.continues(marker));
-        let fitting = fitting.map(|(at, run)| (run.last(), Some(at)));
-        for (last, run) in fitting.chain([(marker.index, None)]) {
-            if (last, is_intact, marker.index) > best_reach {
-                (best, best_reach) = ((base.cloned(), run), (last, is_intact, marker.index));
-            }
-        }
-    }
+    // The best state has the latest entry. Among states with the same latest entry, it is the one with the newest snapshot that
+    // has no damaged values, or else with the newest snapshot.
+    let candidates = candidates(&named, &runs);
+    let mut load = |candidate: &Candidate<'_>| candidate.snapshot.map_or(Some(None), |name| if_usable(name).map(Some));
+    let (position, usable) = (0..).find_map(|at| Some((at, load(&candidates[at])?))).expect("one has no snapshot");
 
-    let members = read_members(snap_dir, snapshots.last().map(|(_, name)| name.as_str()), &runs);
-    let last_of = |run: &EntryRun| run.last();
-    let known_last = runs.iter().map(last_of).chain([best_reach.0]).max().unwrap_or_default();
+    let mut with_damaged_values = DamagedFiles::default();
+    let mut is_intact =
+        |name: &String| with_damaged_values.read(snap_dir, name, || snapshot::verify_state(snap_dir, name)).is_ok();
+    let last = candidates[position].last;
+    let equally_long = candidates[position..].iter().take_while(|candidate| candidate.last == last);
+    let mut intact = equally_long.filter(|candidate| candidate.snapshot.is_none_or(&mut is_intact));
+    let (best, snapshot) =
+        intact.find_map(|candidate| Some((candidate, load(candidate)?))).unwrap_or((&candidates[position], usable));
+
+    let members = read_members(snap_dir, newest_usable.as_ref().map(|(_, name)| name.as_str()), &runs);
+    let known_last = runs.iter().map(EntryRun::last).fold(last, RaftIndex::max);
     let newest = runs.iter().filter_map(|run| run.entries.last()).max_by_key(|entry| entry.index);
     let known_until = newest.map_or(UnixNanos::ZERO, proposed_at);
-    let (snapshot, run) = best;
-    let mut entries = run.map_or_else(Vec::new, |at| std::mem::take(&mut runs[at].entries));
-    entries.retain(|entry| entry.index > best_reach.2);
+    let mut entries = best.run.map_or_else(Vec::new, |at| std::mem::take(&mut runs[at].entries));
+    entries.retain(|entry| entry.index > best.covered);
     let of_snapshot = snapshot.as_ref().map_or(Term::ZERO, |(meta, _)| meta.marker.term);
     let term = entries.last().map_or(of_snapshot, |entry| entry.term);
-    let hard_state = HardState { term, vote: MemberId::default(), commit: best_reach.0 };
+    let hard_state = HardState { term, vote: MemberId::default(), commit: last };
     Ok(Salvage { contents: Contents { identity, snapshot, entries, hard_state }, known_last, known_until, members })
 }
 

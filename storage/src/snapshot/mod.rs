@@ -19,6 +19,7 @@ use crate::payload::FormatLevel;
 
 mod chunks;
 mod copy;
+mod damaged;
 mod finder;
 mod footer;
 mod output;
@@ -30,6 +31,7 @@ mod writer;
 pub(crate) use chunks::sorted_items;
 pub use chunks::{Chunk, Removal, push_item, push_removal, push_shared};
 pub use copy::copy_file;
+pub(crate) use damaged::DamagedFiles;
 pub use finder::ItemFinder;
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;

@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::IDENTITY;
+use crate::common::{IDENTITY, SEGMENT_BYTES, options};
 use proptest::prelude::*;
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
 use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::recover::recover;
+use ringd_storage::log::salvage::salvage;
+use ringd_storage::log::wal::Wal;
 use ringd_storage::snapshot::{
     self, Kept, PUBLISH_STEPS, Publish, Removal, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader,
     SnapshotStream, SnapshotWriter, SortedRuns, push_item, push_removal, retain,
@@ -239,6 +242,41 @@ fn a_crash_at_any_step_of_a_merge_loses_nothing() {
             assert_eq!(read(&after, 12).unwrap(), state, "{steps} steps, seed {seed}");
         }
     }
+}
+
+/// A large snapshot at 10 with fifty layers, and the size of that base.
+fn many_layers() -> (MemoryMedium, u64) {
+    let (disk, mut state) = (MemoryMedium::new(), State::new());
+    let keys: Vec<Step> = (0..10_000).map(|n| Step::Put(format!("/key/{n:05}").into_bytes(), 50)).collect();
+    write(&disk, 10, None, change(&mut state, &keys));
+    for index in 11..=60 {
+        write(&disk, index, Some(index - 1), change(&mut state, &keys[..1]));
+    }
+
+    let bytes = disk.contents(&name(10)).unwrap().len() as u64;
+    (disk, bytes)
+}
+
+/// A start with a damaged log salvages the directory for its advice, before it can rejoin.
+#[test]
+fn a_salvage_does_not_read_the_base_for_each_layer() {
+    let (disk, bytes) = many_layers();
+    assert_eq!(salvage(&MemoryMedium::new(), &disk).unwrap().last().get(), 60);
+
+    let reads = disk.bytes_read(&name(10)).unwrap() / bytes;
+    assert!(reads < 10, "the base was read {reads} times");
+}
+
+#[test]
+fn a_damaged_base_is_not_read_again_for_each_layer() {
+    let (disk, bytes) = many_layers();
+    assert!(disk.flip_bit(&name(10), bytes * 9 / 10, 0));
+    let log = Wal::create(MemoryMedium::new(), IDENTITY, options(SEGMENT_BYTES)).unwrap().medium().crash(&mut |_| 1);
+
+    assert!(salvage(&log, &disk).unwrap().contents.snapshot.is_none());
+    assert_eq!(recover(log, &disk, options(SEGMENT_BYTES)).unwrap().stats.snapshots_passed_over, 51);
+    let reads = disk.bytes_read(&name(10)).unwrap() / bytes;
+    assert!(reads < 10, "the base was read {reads} times");
 }
 
 #[test]
