@@ -560,7 +560,10 @@ impl Node {
 
     /// Reports changes since the last turn.
     fn report_changes(&mut self, effects: &mut Effects) {
-        if let Some((from, why)) = self.shared.replica.take_rejected() {
+        // A removed member sends requests until it learns of its removal.
+        if let Some((from, why)) = self.shared.replica.take_rejected()
+            && !self.shared.machine.members.is_removed(from)
+        {
             effects.notices.push(Notice::MessageRefused { from, why });
         }
         if let Some(count) = self.shared.replica.take_dropped() {

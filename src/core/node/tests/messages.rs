@@ -46,6 +46,19 @@ fn invalid_entries_do_not_enter_the_log() {
 }
 
 #[test]
+fn a_late_request_of_a_removed_member_is_not_reported() {
+    let mut cluster = TestCluster::of_three();
+    cluster.change(0, 1, MemberChange::Remove(MemberId::new(3)));
+    cluster.run();
+    assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
+
+    cluster.input(0, Input::Peer(message(MessageType::MsgReadIndex, 3, 0)));
+    cluster.run();
+    let notices = &cluster.effects[0].notices;
+    assert!(!notices.iter().any(|notice| matches!(notice, Notice::MessageRefused { .. })), "{notices:?}");
+}
+
+#[test]
 fn proposals_from_non_members_are_rejected() {
     let expire = |from| {
         let mut data = Vec::new();
