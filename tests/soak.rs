@@ -64,7 +64,6 @@ mod soak_parts {
     mod clusters {
         mod conformance;
         mod locks;
-        mod rounds;
     }
     mod console;
     mod differential;
@@ -90,6 +89,7 @@ mod soak_parts {
         mod values;
     }
     mod s3;
+    mod swarm;
     mod timing {
         mod calls;
         mod elections;

@@ -2,6 +2,8 @@
 
 use ringd_testkit::cluster::Cluster;
 
+pub const SIGKILL: i32 = 9;
+pub const SIGTERM: i32 = 15;
 pub const SIGSTOP: i32 = 19;
 pub const SIGCONT: i32 = 18;
 /// A number of writes after which the cluster evidently works.

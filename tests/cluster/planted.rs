@@ -8,7 +8,10 @@ use super::swarm::check::{Rule, check};
 use super::swarm::history::{Call, History, Request};
 use super::swarm::logs::Log;
 use super::swarm::model::{COMPACTED, Model};
-use super::swarm::round::{self, Variant};
+use super::swarm::plan::{Data, Plan, Profile};
+use super::swarm::round::Outcome;
+use super::swarm::run_round;
+use super::swarm::steps::Step;
 
 struct Evidence<'a> {
     history: History,
@@ -33,11 +36,13 @@ const DEFECTS: [(&str, Plant, Rule); 10] = [
 
 #[test]
 fn planted_defects_are_found() {
-    let (history, logs) = round::run(Variant { omits_faults: true, ..Variant::default() }, super::swarm::first_seed());
-    let replay = check(&history, &logs).unwrap_or_else(|violation| panic!("{violation:?}"));
+    // The steps only let time pass, until the history has a place for each defect.
+    let calm = Plan::new(1, vec![Step::ChangeUsers; 4]);
+    let plan = Plan { voters: 3, profile: Profile::Defaults, data: Data::Nothing, has_auth: false, ..calm };
+    let Outcome { history, logs, model, .. } = run_round(&plan);
 
     for (name, plant, rule) in DEFECTS {
-        let mut evidence = Evidence { history: history.clone(), logs: logs.clone(), model: &replay.model };
+        let mut evidence = Evidence { history: history.clone(), logs: logs.clone(), model: &model };
         plant(&mut evidence);
         let violation = check(&evidence.history, &evidence.logs).err();
         assert_eq!(violation.as_ref().map(|violation| violation.rule), Some(rule), "{name}: {violation:?}");
@@ -122,9 +127,19 @@ fn cancelled_watch(evidence: &mut Evidence<'_>) {
     watch.responses.push((end, WatchResponse { canceled: true, compact_revision, ..WatchResponse::default() }));
 }
 
+/// The position of the last successful put.
+fn last_put(history: &History) -> usize {
+    history
+        .calls
+        .iter()
+        .rposition(|call| matches!(call.request, Request::Put(_)) && call.response().is_some())
+        .expect("a put")
+}
+
 /// The logs end before the last put.
 fn lost_write(evidence: &mut Evidence<'_>) {
-    let Some(Request::Put(put)) = evidence.history.calls.last().map(|call| &call.request) else { panic!("no put") };
+    let last = last_put(&evidence.history);
+    let Request::Put(put) = &evidence.history.calls[last].request else { panic!("no put") };
     let mut entries = evidence.logs[0].entries.iter();
     let (&index, _) =
         entries.rfind(|(_, entry)| memchr::memmem::find(&entry.data, &put.value).is_some()).expect("an entry");
@@ -134,7 +149,8 @@ fn lost_write(evidence: &mut Evidence<'_>) {
 }
 
 fn unsent_write(evidence: &mut Evidence<'_>) {
-    evidence.history.calls.pop();
+    let last = last_put(&evidence.history);
+    evidence.history.calls.remove(last);
 }
 
 fn different_entry(evidence: &mut Evidence<'_>) {

@@ -12,7 +12,7 @@ use ringd_testkit::{StopOnDrop, wait_until};
 
 use super::replacement::Program::{self, Etcd, Ringd};
 use super::replacement::{Replacement, Stage};
-use crate::cluster::swarm::workload::Random;
+use crate::cluster::swarm::random::Random;
 
 const VICTIM: usize = 0;
 const LAST_ETCD: usize = 2;

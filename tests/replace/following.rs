@@ -1,20 +1,15 @@
 //! Replaces three members while clients write, read, watch, take a lock and renew a lease.
 //!
-//! The [checker](crate::cluster::swarm) verifies the recorded clients. The other clients check their own results, use keys below
-//! [`UNRECORDED`] and leases from [`RENEWED_LEASE`] on, and move to the next member with each call.
+//! The [checker](crate::cluster::swarm) verifies the recorded clients. The clients of [`COUNTER`] check their own results, and move
+//! to the next member with each call.
 
-use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicI64, AtomicUsize};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_core::etcd::wrap::wrap;
-use ringd_core::raft::entries::{entry_from_record, entry_ref};
 use ringd_messages::v3::*;
-use ringd_storage::etcd::dir::EtcdDir;
-use ringd_storage::ids::RaftIndex;
 use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{ApiRequest, FailoverClient, put_request, watch_request};
 use ringd_testkit::{StopOnDrop, wait_until};
@@ -22,22 +17,21 @@ use ringd_testkit::{StopOnDrop, wait_until};
 use super::replacement::Program::{self, Etcd, Ringd};
 use super::replacement::{Replacement, Stage, call_at};
 use crate::cluster::swarm::check::check;
-use crate::cluster::swarm::clients::Clients;
-use crate::cluster::swarm::entries::write_of;
+use crate::cluster::swarm::clients::{Clients, Habit};
 use crate::cluster::swarm::history::{Call, History, Request};
-use crate::cluster::swarm::logs::{KeptLog, Log};
-use crate::cluster::swarm::model::Write;
+use crate::cluster::swarm::holders::Holders;
+use crate::cluster::swarm::logs::{FollowedLog, Log};
+use crate::cluster::swarm::random::Random;
+use crate::cluster::swarm::unrecorded::{OwnWrites, add_unrecorded_writes};
 use crate::cluster::swarm::watchers::run_long_watch;
-use crate::cluster::swarm::workload::{ALL_KEYS, Random, Workload};
+use crate::cluster::swarm::workload::{ALL_KEYS, Workload};
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 /// The first member goes back once.
 const STEPS: [(usize, Program); 5] = [(0, Ringd), (0, Etcd), (0, Ringd), (1, Ringd), (2, Ringd)];
 const RECORDED_CLIENTS: u64 = 4;
 const WRITES_PER_STEP: u64 = 40;
-const UNRECORDED: &str = "unrecorded/";
 const COUNTER: &str = "unrecorded/counter";
-const LOCK: &str = "unrecorded/lock";
 const RENEWED_LEASE: i64 = 1 << 60;
 /// No stall of the machine ends such a lease.
 const LONG_TTL: i64 = 600;
@@ -50,9 +44,7 @@ const WATCH_TIME: Duration = Duration::from_millis(200);
 struct Load {
     clients: Clients,
     calls: AtomicUsize,
-    last_lease: AtomicI64,
-    is_locked: AtomicBool,
-    locks: AtomicI64,
+    holders: Holders,
     renewals: AtomicI64,
     /// The revision of the last event of [`COUNTER`].
     watched: AtomicI64,
@@ -61,8 +53,8 @@ struct Load {
 impl Load {
     fn new(cluster: &Replacement) -> Self {
         let clients = Clients::new(cluster.addresses());
-        let (calls, is_locked, locks, renewals, watched) = Default::default();
-        Self { clients, calls, last_lease: RENEWED_LEASE.into(), is_locked, locks, renewals, watched }
+        clients.runs_etcd.iter().for_each(|runs_etcd| runs_etcd.store(true, SeqCst));
+        Self { clients, calls: 0.into(), holders: Holders::default(), renewals: 0.into(), watched: 0.into() }
     }
 
     fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Response, GrpcStatus> {
@@ -106,30 +98,8 @@ impl Load {
         }
     }
 
-    /// Each attempt has its own lease, so that a call that takes effect late can't release a later lock.
-    fn take_locks(&self) {
-        while !self.clients.is_stopped() {
-            let id = self.last_lease.fetch_add(1, SeqCst) + 1;
-            if self.call(&LeaseGrantRequest { id, ttl: LONG_TTL }).is_err() {
-                continue;
-            }
-
-            if self.call(&LockRequest { name: LOCK.into(), lease: id }).is_ok() {
-                assert!(!self.is_locked.swap(true, SeqCst), "two clients hold the lock");
-                sleep(PAUSE);
-                self.is_locked.store(false, SeqCst);
-                self.locks.fetch_add(1, SeqCst);
-            }
-
-            wait_until("the release of the lock", || {
-                let error = self.call(&LeaseRevokeRequest { id }).err();
-                self.clients.is_stopped() || error.is_none_or(|error| error.message.contains("lease not found"))
-            });
-        }
-    }
-
     fn wait_for_progress(&self) {
-        let counters = [("a lock", &self.locks), ("a renewal", &self.renewals), ("an event", &self.watched)];
+        let counters = [("a lock", &self.holders.locks), ("a renewal", &self.renewals), ("an event", &self.watched)];
         let before = counters.map(|(_, counter)| counter.load(SeqCst));
 
         self.clients.wait_for_writes(WRITES_PER_STEP);
@@ -141,44 +111,9 @@ impl Load {
     /// Compacts the revisions that the watch has received.
     fn compact(&self, cluster: &Replacement, member: usize) {
         let request = CompactionRequest { revision: self.watched.load(SeqCst), physical: false };
-        self.clients.history().calls.push(unanswered(Request::Compact(request), Instant::now()));
+        self.clients.history().calls.push(Call::unanswered(Request::Compact(request), Instant::now()));
         cluster.call_once(member, &request, "has been compacted");
     }
-}
-
-fn unanswered(request: Request, begin: Instant) -> Call {
-    Call { member: 0, request, begin, end: begin, result: None }
-}
-
-/// The committed entries in the WAL of a stopped etcd, as ringd stores them.
-fn etcd_log(cluster: &Replacement, member: usize) -> Log {
-    let dir = EtcdDir::inspect(&cluster.nodes[member].data_dir, None).expect("etcd's directory");
-    let mut entries = dir.entries(dir.snapshot.as_ref().map_or(RaftIndex::ZERO, |snapshot| snapshot.marker.index));
-
-    let mut log = Log::default();
-    while let Some(entry) = entries.next().expect("an entry").filter(|entry| entry.index <= dir.hard_state.commit) {
-        log.entries.insert(entry.index.get(), entry_ref(&wrap(&entry_from_record(entry))).into());
-    }
-    log
-}
-
-/// Adds the writes of `logs` that no recorded client has sent. In etcd's log, the expiry of a lease is a revocation.
-fn add_unrecorded_writes(history: &mut History, logs: &[Log]) {
-    for write in logs.iter().flat_map(|log| log.entries.values()).filter_map(write_of) {
-        let Write::Request { request, .. } = write else { continue };
-        let is_unrecorded = match &request {
-            Request::LeaseGrant(grant) => grant.id >= RENEWED_LEASE,
-            Request::LeaseRevoke(_) | Request::Compact(_) => true,
-            _ => String::from_utf8_lossy(&request.encode().1).contains(UNRECORDED),
-        };
-        history.calls.extend(is_unrecorded.then(|| unanswered(request, Instant::now())));
-    }
-}
-
-/// Whether the model predicts etcd's answer to a call. The model is that of etcd 3.7, whose reads differ from those of earlier
-/// versions, and it doesn't know the errors of an etcd that stops. Successful writes show that the cluster loses none.
-fn is_modelled_for_etcd(call: &Call) -> bool {
-    call.response().is_some() && !call.request.is_read() && !format!("{:?}", call.request).contains("keys_only: true")
 }
 
 /// The longest time in which no write was acknowledged.
@@ -195,7 +130,10 @@ fn three_members_are_replaced_under_load() {
     // Without snapshots, the logs keep all entries for the checker.
     let mut cluster = Replacement::new(3, &["--election-timeout=1000", "--snapshot-count=1000000"]);
     cluster.start_etcd();
-    cluster.call_once(0, &LeaseGrantRequest { id: RENEWED_LEASE, ttl: LONG_TTL }, "already exists");
+    let (load, reached) = (&Load::new(&cluster), &MEMBERS.map(|_| AtomicI64::new(0)));
+    let clients = &load.clients;
+    let grant = Request::LeaseGrant(LeaseGrantRequest { id: RENEWED_LEASE, ttl: LONG_TTL });
+    wait_until("the lease", || clients.connect(0).and_then(|at| clients.call(&at, grant.clone(), TIMEOUT)).is_some());
     cluster.wait_for_equal_hashes();
     let identity = |cluster: &Replacement| {
         let cluster_id = cluster.status(0).header.expect("a header").cluster_id;
@@ -203,19 +141,20 @@ fn three_members_are_replaced_under_load() {
     };
     let identity_before = identity(&cluster);
 
-    let (load, reached) = (&Load::new(&cluster), &MEMBERS.map(|_| AtomicI64::new(0)));
-    let clients = &load.clients;
-    let mut etcd_logs = Vec::new();
-    let mut etcd_times: Vec<(usize, Range<Instant>)> = Vec::new();
-    let mut started = [Instant::now(); 3];
+    let mut logs = Vec::new();
 
     thread::scope(|scope| {
         let _stop = StopOnDrop(&clients.stop);
         for client in 0..RECORDED_CLIENTS {
-            scope.spawn(move || clients.run_workload(Workload::new(client, Random::new(client + 1))));
+            scope.spawn(move || {
+                clients.run_workload(Workload::new(client, Random::new(client + 1)), Habit::AllEndpoints)
+            });
         }
-        for run in [Load::count_and_renew, Load::watch_counter, Load::take_locks, Load::take_locks] {
+        for run in [Load::count_and_renew, Load::watch_counter] {
             scope.spawn(move || run(load));
+        }
+        for seed in [1, 2] {
+            scope.spawn(move || load.holders.take_locks(clients, Random::new(seed)));
         }
         load.wait_for_progress();
 
@@ -224,14 +163,14 @@ fn three_members_are_replaced_under_load() {
             cluster.stop(member);
             println!("m{member} has stopped after {:?}", begun.elapsed());
             if program == Ringd {
-                etcd_times.push((member, started[member]..Instant::now()));
-                etcd_logs.push(etcd_log(&cluster, member));
+                logs.push(Log::of_etcd(member, &cluster.nodes[member].data_dir));
             }
+            clients.runs_etcd[member].store(program == Etcd, SeqCst);
             load.wait_for_progress();
 
-            started[member] = Instant::now();
+            let started = Instant::now();
             cluster.start(member, program);
-            println!("{program:?} serves after {:?}", started[member].elapsed());
+            println!("{program:?} serves after {:?}", started.elapsed());
             if STEPS[step + 1..].iter().all(|&(later, _)| later != member) {
                 scope.spawn(move || run_long_watch(clients, member, &reached[member], || clients.is_stopped()));
             }
@@ -250,18 +189,13 @@ fn three_members_are_replaced_under_load() {
 
     let applied = MEMBERS.map(|member| cluster.status(member).raft_applied_index);
     MEMBERS.into_iter().for_each(|member| cluster.kill(member));
-    let ringd_logs = MEMBERS.map(|member| KeptLog::new(&cluster.nodes[member].data_dir).read(applied[member]));
-    let logs: Vec<Log> = ringd_logs.into_iter().chain(etcd_logs).collect();
+    for member in MEMBERS {
+        logs.extend(FollowedLog::start(member, &cluster.nodes[member].data_dir, None).finish(applied[member]));
+    }
 
     let mut history = std::mem::take(&mut *clients.history());
     println!("{} calls, longest pause of writes: {:?}", history.calls.len(), longest_pause(&history));
-    for call in &mut history.calls {
-        let is_at_etcd = etcd_times.iter().any(|(member, time)| *member == call.member && time.contains(&call.begin));
-        if is_at_etcd && !is_modelled_for_etcd(call) {
-            call.result = None;
-        }
-    }
-    add_unrecorded_writes(&mut history, &logs);
+    add_unrecorded_writes(&mut history, &logs, OwnWrites { compactions: true, revocations: true });
     if let Err(violation) = check(&history, &logs) {
         panic!("the rule {:?} is broken: {}", violation.rule, violation.details);
     }

@@ -53,6 +53,7 @@ impl Drop for LoopDisk {
 }
 
 /// A frozen file system, which thaws when this value is dropped.
+#[derive(Debug)]
 pub struct Frozen(PathBuf);
 
 impl Drop for Frozen {

@@ -6,6 +6,7 @@
 
 mod folders;
 mod released;
+mod swarm;
 mod tiers;
 
 use std::fs;

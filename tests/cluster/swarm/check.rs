@@ -21,7 +21,7 @@ const SHOWN_CHARS: usize = 600;
 pub enum Rule {
     /// The logs have the same committed entries, and together they have all.
     EqualLogs,
-    /// The log has no write more often than clients have sent it.
+    /// The log has no write more often than clients have sent it, and none that was refused for lack of room.
     SentWrites,
     /// Each response and each error is that of the model.
     Responses,
@@ -65,17 +65,17 @@ pub struct Replay {
     pub model: Model,
     /// The outcome of each entry with a request, and whether the entry has created a revision.
     outcomes: BTreeMap<RequestKey, Vec<(Outcome, bool)>>,
-    /// The revision and the compacted revision after each entry, beginning with index 1.
-    positions: Vec<(i64, i64)>,
+    /// The revision and the compacted revision after the entry with each index.
+    positions: BTreeMap<u64, (i64, i64)>,
 }
 
-/// Checks a history. `logs` has the log of each member.
+/// Checks a history against all logs that the members have had.
 pub fn check(history: &History, logs: &[Log]) -> Verdict<Replay> {
-    let mut replay = replay(&merge(logs)?, &history.calls)?;
+    let mut replay = replay(&merge(logs, history.start.index)?, history)?;
     let compactions = Compactions::of(&history.calls);
 
     let mut ordered = Vec::new();
-    for call in &history.calls {
+    for call in history.calls.iter().filter(|call| !call.is_refused()) {
         let has_written = if call.request.is_read() {
             check_read(call, &replay.model, &compactions)?;
             false
@@ -87,34 +87,38 @@ pub fn check(history: &History, logs: &[Log]) -> Verdict<Replay> {
     check_order(ordered)?;
 
     for watch in &history.watches {
-        check_watch(watch, &replay, &logs[watch.member], &compactions)?;
+        check_watch(watch, &replay, logs, &compactions)?;
     }
     Ok(replay)
 }
 
-fn merge(logs: &[Log]) -> Verdict<Vec<&Entry>> {
+/// Returns the entries after the index `start`.
+fn merge(logs: &[Log], start: u64) -> Verdict<Vec<&Entry>> {
     let mut merged = BTreeMap::new();
-    for (member, log) in logs.iter().enumerate() {
-        for (&index, entry) in &log.entries {
+    for Log { member, entries, .. } in logs {
+        for (&index, entry) in entries.range(start + 1..) {
             let first = *merged.entry(index).or_insert(entry);
             require!(EqualLogs, first == entry, "entry {index} of m{member}: {}", difference(entry, first));
         }
     }
 
-    let missing = (1..).zip(merged.keys()).find(|(expected, index)| expected != *index).map(|(index, _)| index);
+    let missing = (start + 1..).zip(merged.keys()).find(|(expected, index)| expected != *index).map(|(index, _)| index);
     require!(EqualLogs, missing.is_none(), "no log has the entry {missing:?}");
     Ok(merged.into_values().collect())
 }
 
-fn replay(entries: &[&Entry], calls: &[Call]) -> Verdict<Replay> {
+fn replay(entries: &[&Entry], history: &History) -> Verdict<Replay> {
     let mut sent = BTreeMap::new();
-    calls.iter().for_each(|call| *sent.entry(key_of(&call.request)).or_insert(0) += 1);
+    for call in history.calls.iter().filter(|call| !call.is_refused()) {
+        *sent.entry(key_of(&call.request)).or_insert(0) += 1;
+    }
 
-    let mut replay = Replay { model: Model::new(), outcomes: BTreeMap::new(), positions: Vec::new() };
+    let mut replay =
+        Replay { model: Model::new(&history.start), outcomes: BTreeMap::new(), positions: BTreeMap::new() };
     for entry in entries {
         let (write, before) = (write_of(entry), replay.model.revision());
         let outcome = write.as_ref().and_then(|write| replay.model.apply(write));
-        replay.positions.push((replay.model.revision(), replay.model.compacted));
+        replay.positions.insert(entry.index.get(), (replay.model.revision(), replay.model.compacted));
 
         if let (Some(Write::Request { request, .. }), Some(outcome)) = (&write, outcome) {
             let key = key_of(request);
@@ -204,7 +208,7 @@ fn check_order(mut calls: Vec<(&Call, i64, bool)>) -> Verdict {
     Ok(())
 }
 
-fn check_watch(watch: &Watch, replay: &Replay, log: &Log, compactions: &Compactions<'_>) -> Verdict {
+fn check_watch(watch: &Watch, replay: &Replay, logs: &[Log], compactions: &Compactions<'_>) -> Verdict {
     let WatchCreateRequest { key, range_end, start_revision, .. } = &watch.request;
     let (start, end) = (key.escape_ascii(), range_end.escape_ascii());
     let name = format!("the watch of {start}..{end} from revision {start_revision} at m{}", watch.member);
@@ -221,8 +225,10 @@ fn check_watch(watch: &Watch, replay: &Replay, log: &Log, compactions: &Compacti
             let is_behind = next < compacted && compactions.may_have_removed(compacted - 1, *received);
             require!(Cancellation, is_behind, "{name} was cancelled before revision {next}: {response:?}");
 
-            let mut snapshots = log.installed.iter().map(|&index| replay.positions[index as usize - 1]);
-            let has_skipped = snapshots.any(|(revision, its_compacted)| revision >= next && its_compacted <= compacted);
+            let installed = logs.iter().filter(|log| log.member == watch.member).flat_map(|log| &log.installed);
+            let mut snapshots = installed.filter_map(|index| replay.positions.get(index));
+            let has_skipped =
+                snapshots.any(|&(revision, its_compacted)| revision >= next && its_compacted <= compacted);
             let was_current = next > created;
             require!(Cancellation, !was_current || has_skipped, "{name} was current at revision {next}: {response:?}");
 

@@ -1,6 +1,6 @@
-//! Clients that send requests to any member and record them.
+//! Clients that send requests to the members and record them.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread::sleep;
@@ -8,29 +8,45 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringd_messages::v3::*;
-use ringd_testkit::grpc::{GrpcClient, GrpcStatus};
+use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{put_request, revision};
 use ringd_testkit::{PATIENCE, wait_for, wait_until};
 
+use super::connection::{Connection, TIMEOUT};
 use super::history::{Body, Call, History, Request, Response, is_unavailable};
-use super::workload::{Random, Workload};
+use super::random::Random;
+use super::workload::Workload;
 
-/// Short, so that clients also reach the other members while one doesn't respond.
-const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The longest pause between two calls. Without pauses, the clients would take the processors from other tests.
 const PAUSE_MILLISECONDS_MAX: u64 = 30;
 /// The average number of calls after which a client continues with another member.
 const CALLS_PER_MEMBER: u64 = 20;
-const COMPACTION_INTERVAL: Duration = Duration::from_millis(200);
+/// About the duration of a write, so that cancellations meet each of its stages.
+const IMPATIENT_MICROSECONDS_MAX: u64 = 5000;
+/// Each round draws one of these intervals.
+const COMPACTION_MILLISECONDS: [u64; 3] = [200, 200, 1000];
 const LARGE_WRITE_INTERVAL: Duration = Duration::from_millis(700);
 /// Two such entries don't fit into one message of the leader.
 const LARGE_VALUE_BYTES: usize = 900_000;
 
-/// The state that all clients of a round share.
+/// How a client uses the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Habit {
+    AllEndpoints,
+    OneEndpoint(usize),
+    /// Uses all endpoints, and cancels half of its calls after a moment.
+    Impatient,
+}
+
+/// The state that all clients of a cluster share.
 pub struct Clients {
     pub members: Vec<SocketAddr>,
     /// Set to end the threads that make calls.
     pub stop: AtomicBool,
+    /// Whether the clients log in as root.
+    pub has_auth: AtomicBool,
+    /// Whether each member runs etcd. Must be set before etcd starts, and until it has exited.
+    pub runs_etcd: Vec<AtomicBool>,
     latest: AtomicI64,
     writes: AtomicU64,
     history: Mutex<History>,
@@ -38,8 +54,15 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(members: Vec<SocketAddr>) -> Self {
-        let (stop, writes, history) = Default::default();
-        Self { members, stop, latest: AtomicI64::new(1), writes, history }
+        Self {
+            runs_etcd: members.iter().map(|_| AtomicBool::new(false)).collect(),
+            members,
+            stop: AtomicBool::new(false),
+            has_auth: AtomicBool::new(false),
+            latest: AtomicI64::new(1),
+            writes: AtomicU64::new(0),
+            history: Mutex::default(),
+        }
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -61,21 +84,24 @@ impl Clients {
         wait_until("writes to be acknowledged", || self.writes.load(Ordering::Relaxed) >= target);
     }
 
-    pub fn connect(&self, member: usize) -> Option<GrpcClient> {
-        let socket = TcpStream::connect_timeout(&self.members[member], TIMEOUT).ok()?;
-        socket.set_nodelay(true).ok()?;
-        socket.set_write_timeout(Some(TIMEOUT)).ok()?;
-        GrpcClient::on(socket).ok()
+    /// `None` if the member is unavailable.
+    pub fn connect(&self, member: usize) -> Option<Connection> {
+        let mut connection = Connection::open(member, self.members[member])?;
+        connection.is_to_etcd = self.runs_etcd[member].load(Ordering::SeqCst);
+        if self.has_auth.load(Ordering::SeqCst) {
+            connection.log_in_as_root()?;
+        }
+        Some(connection)
     }
 
     /// Sends a request to a member until it succeeds.
     pub fn insist(&self, member: usize, request: &Request) -> Response {
-        wait_for("a response", || self.call(member, &self.connect(member)?, request.clone(), PATIENCE)?.ok())
+        wait_for("a response", || self.call(&self.connect(member)?, request.clone(), PATIENCE)?.ok())
     }
 
     /// Sends the requests of a workload until the clients are stopped.
-    pub fn run_workload(&self, mut workload: Workload) {
-        let mut session = Session::new(self, workload.random.fork());
+    pub fn run_workload(&self, mut workload: Workload, habit: Habit) {
+        let mut session = Session::new(self, workload.random.fork(), habit);
         while !self.is_stopped() {
             let request = workload.next(self.latest());
             if let Some(response) = session.call(request.clone()) {
@@ -87,9 +113,10 @@ impl Clients {
 
     /// Compacts at the latest revision or shortly before it, until the clients are stopped.
     pub fn run_compactions(&self, mut random: Random) {
-        let mut session = Session::new(self, random.fork());
+        let interval = Duration::from_millis(random.pick(&COMPACTION_MILLISECONDS));
+        let mut session = Session::new(self, random.fork(), Habit::AllEndpoints);
         while !self.is_stopped() {
-            sleep(COMPACTION_INTERVAL);
+            sleep(interval);
             let revision = if random.one_in(4) { random.recent(self.latest()) } else { self.latest() };
             session.call(Request::Compact(CompactionRequest { revision, physical: false }));
         }
@@ -97,7 +124,7 @@ impl Clients {
 
     /// Writes large values until the clients are stopped. No watch has their key, because it would fall behind.
     pub fn run_large_writes(&self, random: Random) {
-        let mut session = Session::new(self, random);
+        let mut session = Session::new(self, random, Habit::AllEndpoints);
         for number in (0..).take_while(|_| !self.is_stopped()) {
             let value = format!("{number:09}.").repeat(LARGE_VALUE_BYTES / 10);
             session.call(Request::Put(put_request("large", &value)));
@@ -105,62 +132,81 @@ impl Clients {
         }
     }
 
-    /// Makes a call, records it, and returns [`Call::result`].
-    fn call(
+    /// Makes a call and records it. Returns `None` if the member was unavailable or didn't respond in time.
+    pub fn call(
         &self,
-        member: usize,
-        connection: &GrpcClient,
+        connection: &Connection,
         request: Request,
         timeout: Duration,
     ) -> Option<Result<Response, GrpcStatus>> {
         let begin = Instant::now();
         let result = send(connection, &request, timeout);
-        let call = Call { member, request, begin, end: Instant::now(), result: result.clone() };
+        let mut call = Call { member: connection.member, request, begin, end: Instant::now(), result: result.clone() };
 
         if let Some(response) = call.response() {
             self.latest.fetch_max(response.revision, Ordering::Relaxed);
             self.writes.fetch_add(u64::from(!call.request.is_read()), Ordering::Relaxed);
+        }
+        if connection.is_to_etcd && !is_modelled_for_etcd(&call) {
+            call.result = None;
         }
         self.history().calls.push(call);
         result
     }
 }
 
+/// Whether the model predicts etcd's answer to a call. The model is that of etcd 3.7, whose reads differ from those of earlier
+/// versions, and it doesn't know the errors of an etcd that stops. Successful writes show that the cluster loses none.
+fn is_modelled_for_etcd(call: &Call) -> bool {
+    // etcd responds to a compaction with a later revision than that of its entry.
+    let is_write = !call.request.is_read() && !matches!(call.request, Request::Compact(_));
+    call.response().is_some() && is_write && !format!("{:?}", call.request).contains("keys_only: true")
+}
+
 /// A client that uses one member for a while, or until a call has no result.
-struct Session<'a> {
+pub struct Session<'a> {
     clients: &'a Clients,
     random: Random,
-    connection: Option<(usize, GrpcClient)>,
+    habit: Habit,
+    connection: Option<Connection>,
 }
 
 impl<'a> Session<'a> {
-    fn new(clients: &'a Clients, random: Random) -> Self {
-        Self { clients, random, connection: None }
+    pub fn new(clients: &'a Clients, random: Random, habit: Habit) -> Self {
+        Self { clients, random, habit, connection: None }
     }
 
-    fn call(&mut self, request: Request) -> Option<Response> {
-        let (member, connection) = self.connection.take().or_else(|| {
-            let member = self.random.index(self.clients.members.len());
-            Some((member, self.clients.connect(member)?))
-        })?;
-        let result = self.clients.call(member, &connection, request, TIMEOUT)?;
-        if !self.random.one_in(CALLS_PER_MEMBER) {
-            self.connection = Some((member, connection));
+    /// Makes a recorded call. Returns the response if it has succeeded.
+    pub fn call(&mut self, request: Request) -> Option<Response> {
+        let clients = self.clients;
+        if self.habit == Habit::Impatient && self.random.one_in(2) {
+            let timeout = Duration::from_micros(self.random.below(IMPATIENT_MICROSECONDS_MAX));
+            // The connection stays open, so that only the stream is reset.
+            return self.with_connection(|connection| Some(clients.call(connection, request, timeout)))??.ok();
         }
-        result.ok()
+        self.with_connection(|connection| clients.call(connection, request, TIMEOUT))?.ok()
+    }
+
+    /// Calls `work` with a connection, which is closed if there is no result.
+    pub fn with_connection<T>(&mut self, work: impl FnOnce(&Connection) -> Option<T>) -> Option<T> {
+        let connection = self.connection.take().or_else(|| match self.habit {
+            Habit::OneEndpoint(member) => self.clients.connect(member),
+            _ => self.clients.connect(self.random.index(self.clients.members.len())),
+        })?;
+        let result = work(&connection)?;
+        if !self.random.one_in(CALLS_PER_MEMBER) {
+            self.connection = Some(connection);
+        }
+        Some(result)
     }
 }
 
-fn send(connection: &GrpcClient, request: &Request, timeout: Duration) -> Option<Result<Response, GrpcStatus>> {
+fn send(connection: &Connection, request: &Request, timeout: Duration) -> Option<Result<Response, GrpcStatus>> {
     let (method, message) = request.encode();
-    let call = connection.begin(method.path(), &[]).ok()?;
-    call.send(&message, true).ok()?;
-
-    let (status, messages) = call.wait(timeout, |_| false, |now| Some((now.ended.clone()?, now.responses.clone())))?;
-    if status.code == "OK" {
-        return Some(Ok(decode(request, &messages)));
+    match connection.exchange(method, &message, timeout)? {
+        Ok(messages) => Some(Ok(decode(request, &messages))),
+        Err(status) => (!is_unavailable(&status)).then_some(Err(status)),
     }
-    (!is_unavailable(&status)).then_some(Err(status))
 }
 
 fn decode(request: &Request, messages: &[Vec<u8>]) -> Response {

@@ -4,6 +4,7 @@ use prost::{Message, Oneof};
 use ringd_messages::v3::*;
 use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::erasure::ErasureStep;
 use ringd_storage::payload::v3 as logged;
 
 use super::history::Request;
@@ -54,8 +55,10 @@ pub fn write_of(entry: &Entry) -> Option<Write> {
     let proposal = Proposal::decode(&entry.data).expect("a proposal");
     let write = match &proposal.command {
         Command::Etcd(data) => return write_of_etcd(data),
-        // Only a trial has these entries. The only lease that its clients renew outlives the test.
-        Command::V3(logged::Write::LeaseRenew { .. }) => return None,
+        // For the key space, an erasure is a compaction.
+        Command::Erasure(ErasureStep::Begin(until)) => {
+            &logged::Write::Compact { revision: until.revision.get().cast_signed() }
+        }
         Command::V3(write) | Command::V3By { write, .. } => write,
         _ => return None,
     };
@@ -79,7 +82,9 @@ pub fn write_of(entry: &Entry) -> Option<Write> {
             let leases = ids.iter().map(|id| id.get()).collect();
             return (*term == entry.term).then_some(Write::Expire { leases, at });
         }
-        other => panic!("entry {} has a write that no client sends: {other:?}", entry.index),
+        logged::Write::LeaseRenew { id } => return Some(Write::Renew { lease: id.get(), at }),
+        // The recorded clients are root, and no step changes that user.
+        logged::Write::Auth(_) => return None,
     };
     Some(Write::Request { request, at })
 }

@@ -86,6 +86,16 @@ pub struct Call {
 }
 
 impl Call {
+    /// A write that no recorded client has sent.
+    pub fn unanswered(request: Request, begin: Instant) -> Self {
+        Self { member: 0, request, begin, end: begin, result: None }
+    }
+
+    /// Whether the member has rejected the write for lack of room.
+    pub fn is_refused(&self) -> bool {
+        matches!(&self.result, Some(Err(status)) if status.code == "RESOURCE_EXHAUSTED") && !self.request.is_read()
+    }
+
     pub fn response(&self) -> Option<&Response> {
         self.result.as_ref()?.as_ref().ok()
     }
@@ -102,8 +112,26 @@ pub struct Watch {
     pub ended: Option<GrpcStatus>,
 }
 
+/// The state from which a history begins. It has no leases.
+#[derive(Clone)]
+pub struct Start {
+    /// The last entry that the state contains.
+    pub index: u64,
+    /// All earlier revisions are compacted.
+    pub revision: i64,
+    pub keys: Vec<KeyValue>,
+}
+
+impl Default for Start {
+    /// The state of a new cluster.
+    fn default() -> Self {
+        Self { index: 0, revision: 1, keys: Vec::new() }
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct History {
+    pub start: Start,
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
 }

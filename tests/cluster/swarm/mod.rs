@@ -1,48 +1,54 @@
-//! Checks every response and every watch event of the v3 API while members fail.
+//! The swarm test: real members with random settings, under overlapping faults and steps of an operator.
 //!
-//! Revisions give the order of all calls, so no search for a linearization is needed. A round ([`round`]) records what the
-//! clients send and receive. [`check`] replays the committed entries of the members' logs in a [`model`], and compares.
+//! A [`plan`] has the [`steps`] and the settings of a round. The [`operator`] runs the steps on the [`hosts`], while [`clients`]
+//! record what they send and receive. Revisions give the order of all calls, so no search for a linearization is needed:
+//! [`check`] replays the committed entries of the members' [`logs`] in a [`model`], and compares. [`round`] has all checks.
 //!
-//! `REVISIONS_ROUNDS` sets the number of rounds of each variant, and `REVISIONS_SEED` the seed of the first round. A seed
-//! determines the random choices of clients and faults, but not their timing.
+//! A seed determines the settings, the steps and the random choices of the clients, but not their timing.
 
+mod administration;
+mod backups;
 pub mod check;
 pub mod clients;
-pub mod entries;
+mod connection;
+mod entries;
 mod faults;
+pub mod flags;
 pub mod history;
+pub mod holders;
+mod hosts;
 pub mod logs;
+mod losses;
+mod members;
 pub mod model;
+pub mod operator;
+pub mod plan;
+pub mod random;
+mod record;
 mod relay;
+mod restores;
 pub mod round;
+pub mod steps;
+pub mod unrecorded;
 pub mod watchers;
 pub mod workload;
 
-pub use round::Variant;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 
-fn setting(name: &str) -> u64 {
-    let parse = |text: String| text.parse().ok().filter(|&number| number > 0);
-    std::env::var(name).map_or(Some(1), parse).unwrap_or_else(|| panic!("{name} must be a number from 1"))
+use plan::Plan;
+use record::Record;
+use round::Outcome;
+
+/// Runs a round. If it fails, returns the directory with its steps, the output of its processes, and their files.
+pub fn try_round(plan: &Plan) -> Result<Outcome, PathBuf> {
+    let record = Record::new();
+    let directory = record.path().to_owned();
+    catch_unwind(AssertUnwindSafe(|| round::run(plan, record))).map_err(|_| directory)
 }
 
-pub fn first_seed() -> u64 {
-    setting("REVISIONS_SEED")
-}
-
-pub fn run_rounds(variant: Variant) {
-    for seed in (first_seed()..).take(setting("REVISIONS_ROUNDS") as usize) {
-        println!("round with REVISIONS_SEED={seed}");
-        let (history, logs) = round::run(variant, seed);
-        let replay = check::check(&history, &logs).unwrap_or_else(|violation| {
-            panic!("seed {seed} breaks the rule {:?}: {}", violation.rule, violation.details)
-        });
-
-        let results = history.calls.iter().filter(|call| call.result.is_some()).count();
-        let responses = history.watches.iter().flat_map(|watch| &watch.responses);
-        let events: usize = responses.map(|(_, response)| response.events.len()).sum();
-        let snapshots: usize = logs.iter().map(|log| log.installed.len()).sum();
-        let revisions = replay.model.revision();
-        println!("{revisions} revisions, {results} results, {events} events, {snapshots} installed snapshots");
-        assert!(events > 0 && replay.model.compacted > 0, "the round had no events or no compaction");
-    }
+/// Runs a round, and panics if it fails.
+pub fn run_round(plan: &Plan) -> Outcome {
+    try_round(plan)
+        .unwrap_or_else(|directory| panic!("the round has failed, and its record is in {}", directory.display()))
 }

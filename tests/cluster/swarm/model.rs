@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use ringd_messages::v3::*;
 
-use super::history::{Body, Request, Response};
+use super::history::{Body, Request, Response, Start};
 
 pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
@@ -23,6 +23,10 @@ pub enum Write {
         request: Request,
         at: u64,
     },
+    Renew {
+        lease: i64,
+        at: u64,
+    },
     /// The leader sets the deadlines of leases.
     SetDeadlines(Vec<(i64, u64)>),
     /// The leader ends those of the leases whose deadlines aren't after `at`.
@@ -32,13 +36,18 @@ pub enum Write {
     },
 }
 
+struct Lease {
+    ttl: u64,
+    deadline: u64,
+}
+
 pub struct Model {
-    /// The events of each revision, beginning with the first one, which has none.
+    first_revision: i64,
+    /// The events of each revision. Those of the first one create the keys of the [`Start`].
     events: Vec<Vec<Event>>,
     /// The changes of each key in order, as a revision and a position in its events.
     changes: BTreeMap<Vec<u8>, Vec<(i64, usize)>>,
-    /// The deadline of each lease.
-    leases: BTreeMap<i64, u64>,
+    leases: BTreeMap<i64, Lease>,
     pub compacted: i64,
 }
 
@@ -56,17 +65,35 @@ fn remaining(event: &Event) -> Option<&KeyValue> {
 }
 
 impl Model {
-    pub fn new() -> Self {
-        Self { events: vec![Vec::new()], changes: BTreeMap::new(), leases: BTreeMap::new(), compacted: 0 }
+    pub fn new(start: &Start) -> Self {
+        let creation = |kv: &KeyValue| Event { kind: EventType::Put.into(), kv: Some(kv.clone()), prev_kv: None };
+        let changes =
+            start.keys.iter().enumerate().map(|(position, kv)| (kv.key.clone(), vec![(start.revision, position)]));
+        Self {
+            first_revision: start.revision,
+            events: vec![start.keys.iter().map(creation).collect()],
+            changes: changes.collect(),
+            leases: BTreeMap::new(),
+            compacted: if start.index == 0 { 0 } else { start.revision },
+        }
     }
 
     pub fn revision(&self) -> i64 {
-        self.events.len() as i64
+        self.first_revision + self.events.len() as i64 - 1
+    }
+
+    /// All keys at a revision, in order.
+    pub fn all_keys(&self, revision: i64) -> impl Iterator<Item = &KeyValue> {
+        self.keys(b"\0", b"\xff", revision)
+    }
+
+    fn events_of(&self, revision: i64) -> &[Event] {
+        usize::try_from(revision - self.first_revision).map_or(&[], |position| &self.events[position])
     }
 
     /// The events of a watch in these revisions, with the previous keys.
     pub fn events(&self, watch: &WatchCreateRequest, revisions: RangeInclusive<i64>) -> Vec<Event> {
-        let all = revisions.flat_map(|revision| &self.events[revision as usize - 1]);
+        let all = revisions.flat_map(|revision| self.events_of(revision));
         all.filter(|event| contains(&watch.key, &watch.range_end, &changed(event).key)).cloned().collect()
     }
 
@@ -82,14 +109,17 @@ impl Model {
             Write::Request { request, at } => {
                 return Some(self.apply_request(request, *at).map(|body| Response { body, revision: self.revision() }));
             }
+            Write::Renew { lease, at } => {
+                self.leases.entry(*lease).and_modify(|lease| lease.deadline = at + lease.ttl);
+            }
             Write::SetDeadlines(deadlines) => {
                 for &(id, deadline) in deadlines {
-                    self.leases.entry(id).and_modify(|old| *old = deadline);
+                    self.leases.entry(id).and_modify(|lease| lease.deadline = deadline);
                 }
             }
             Write::Expire { leases, at } => {
                 for &id in leases {
-                    if self.leases.get(&id).is_some_and(|deadline| deadline <= at) {
+                    if self.leases.get(&id).is_some_and(|lease| lease.deadline <= *at) {
                         self.end_lease(id);
                     }
                 }
@@ -108,7 +138,8 @@ impl Model {
             }
             Request::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(LEASE_EXISTS),
             &Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                self.leases.insert(id, at + ttl.unsigned_abs() * NANOS_PER_SECOND);
+                let nanos = ttl.unsigned_abs() * NANOS_PER_SECOND;
+                self.leases.insert(id, Lease { ttl: nanos, deadline: at + nanos });
                 Ok(Body::LeaseGrant(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() }))
             }
             Request::LeaseRevoke(revoke) if !self.leases.contains_key(&revoke.id) => Err(LEASE_NOT_FOUND),
@@ -129,7 +160,7 @@ impl Model {
         self.leases.remove(&id);
 
         let mut draft = Draft::new(self, self.revision());
-        for kv in self.keys(b"\0", b"\xff", self.revision()).filter(|kv| kv.lease == id) {
+        for kv in self.all_keys(self.revision()).filter(|kv| kv.lease == id) {
             draft.delete(&DeleteRangeRequest { key: kv.key.clone(), ..DeleteRangeRequest::default() });
         }
         self.commit(draft.events);
@@ -152,7 +183,7 @@ impl Model {
         keys.filter_map(move |(_, changes)| {
             let count = changes.partition_point(|&(changed_at, _)| changed_at <= revision);
             let &(changed_at, position) = changes[..count].last()?;
-            remaining(&self.events[changed_at as usize - 1][position])
+            remaining(&self.events_of(changed_at)[position])
         })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::spawn;
 
-use super::workload::Random;
+use super::random::Random;
 
 /// The average number of bytes between two flipped bits.
 const BYTES_PER_FLIP: u64 = 2 << 20;

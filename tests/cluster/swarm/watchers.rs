@@ -10,7 +10,8 @@ use ringd_testkit::v3::{revision, watch_request};
 
 use super::clients::Clients;
 use super::history::Watch;
-use super::workload::{ALL_KEYS, Random};
+use super::random::Random;
+use super::workload::ALL_KEYS;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const SHORT_WATCH_MILLISECONDS_MAX: u64 = 600;
@@ -56,11 +57,9 @@ fn watch(
     is_done: impl Fn() -> bool,
     mut observe: impl FnMut(&WatchResponse),
 ) {
-    let Some(connection) = clients.connect(member) else { return };
-    // A watch that waits for the window of its client is slow, so that a compaction may cancel it.
-    let Ok(call) = connection.widen_windows().and_then(|()| connection.begin(Method::Watch.path(), &[])) else {
-        return;
-    };
+    // The model doesn't have the progress notifications of etcd before 3.7.
+    let Some(connection) = clients.connect(member).filter(|connection| !connection.is_to_etcd) else { return };
+    let Some(call) = connection.begin(Method::Watch) else { return };
     // If sending fails, the connection has ended, which `wait` reports.
     let send = |request| call.send(&WatchRequest { request_union: Some(request) }.encode_to_vec(), false).ok();
     send(WatchRequestKind::CreateRequest(request.clone()));

@@ -1,10 +1,10 @@
 //! Random requests for ten keys. Each value is written only once.
 
 use ringd_messages::v3::*;
-use ringd_storage::mix::splitmix;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request};
 
 use super::history::{Body, Request, Response};
+use super::random::Random;
 
 const KEYS: u64 = 10;
 /// The range of the ten keys, and of the [`filler_key`]s.
@@ -14,39 +14,11 @@ const BEFORE_FILLERS: u64 = 4;
 /// Values of 128 bytes and more can stay on disk.
 const LONG_VALUE_BYTES: usize = 200;
 /// The minimum with the default election timeout, so that leases expire during a round.
-const TTL_SECONDS: i64 = 2;
+pub const TTL_SECONDS: i64 = 2;
 /// How far back reads and watches begin. Compactions remove about half of these revisions.
 const RECENT_REVISIONS: u64 = 40;
 
-/// A sequence of numbers that depends only on its seed.
-pub struct Random {
-    seed: u64,
-    drawn: u64,
-}
-
 impl Random {
-    pub fn new(seed: u64) -> Self {
-        Self { seed, drawn: 0 }
-    }
-
-    /// A new sequence, for another thread.
-    pub fn fork(&mut self) -> Self {
-        Self::new(self.below(u64::MAX))
-    }
-
-    pub fn below(&mut self, limit: u64) -> u64 {
-        self.drawn += 1;
-        splitmix(self.seed, self.drawn) % limit
-    }
-
-    pub fn index(&mut self, length: usize) -> usize {
-        self.below(length as u64) as usize
-    }
-
-    pub fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-
     /// A revision shortly before `latest`, or `latest` itself.
     pub fn recent(&mut self, latest: i64) -> i64 {
         (latest - self.below(RECENT_REVISIONS).cast_signed()).max(1)
