@@ -14,7 +14,6 @@ pub mod cluster {
     pub mod load;
     pub mod lock_rounds;
     pub mod swarm;
-    pub mod transactions;
 }
 
 pub mod conformance {

@@ -17,7 +17,6 @@ pub mod cluster {
     pub mod load;
     pub mod lock_rounds;
     pub mod swarm;
-    pub mod transactions;
 
     mod archives;
     mod causes;

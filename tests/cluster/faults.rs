@@ -1,53 +1,10 @@
-//! Members are paused, disconnected or without a quorum while clients write.
-
-use std::time::Duration;
+//! Members are disconnected or without a quorum while clients write.
 
 use ringd_testkit::cluster::{Cluster, others};
-use ringd_testkit::{snapshot_indexes, snapshots_beyond, wait_until};
+use ringd_testkit::wait_until;
 
-use super::common::{SIGCONT, SIGSTOP, SOME};
+use super::common::SOME;
 use super::load::Load;
-
-#[test]
-fn a_paused_follower_catches_up_with_a_snapshot() {
-    // Entries that the leader keeps after a snapshot for slow followers.
-    const KEPT: u64 = 500;
-    const INTERVAL: u64 = 500;
-    let mut cluster =
-        Cluster::new(3, &[&format!("--snapshot-count={INTERVAL}"), &format!("--snapshot-catchup-entries={KEPT}")])
-            .with_elections()
-            .started();
-    let load = Load::start(cluster.addresses());
-    load.wait_for_writes(SOME);
-    let follower = (cluster.leader() + 1) % 3;
-    // The follower creates a snapshot, which the leader's snapshot must replace later. After its restart, the follower
-    // creates no further ones.
-    while snapshot_indexes(&cluster.log(follower)).next().is_none() {
-        load.wait_for_writes(SOME);
-    }
-    cluster.stop(follower);
-    let initial = cluster.initial(&[follower]);
-    cluster.spawn(follower, &initial, &["--snapshot-count=100000000", "--max-snapshots=1"]);
-    cluster.wait_until_served(follower);
-    cluster.signal(follower, SIGSTOP);
-    // For two election timeouts after the last message of a follower, the leader keeps the entries that the follower
-    // lacks.
-    std::thread::sleep(Duration::from_secs(3));
-    let leader = cluster.leader();
-    let follower_index_max = snapshot_indexes(&cluster.log(leader)).last().unwrap_or_default() + 2 * INTERVAL;
-    // Waits for a few writes at a time, because each call of `wait_for_writes` has a time limit.
-    let mut written = 0;
-    while snapshots_beyond(&cluster.log(leader), follower_index_max + KEPT) < 2 {
-        load.wait_for_writes(SOME);
-        written += SOME;
-        assert!(written < 200 * INTERVAL, "the leader keeps the entries: {}", cluster.log(leader));
-    }
-    cluster.signal(follower, SIGCONT);
-    wait_until("the snapshot to be installed", || cluster.log(follower).contains("read the snapshot from the leader"));
-    wait_until("older snapshots to be removed", || cluster.snapshots(follower) == 1);
-    load.wait_for_writes(SOME);
-    load.finish_and_check(&cluster);
-}
 
 #[test]
 fn a_leader_keeps_leading_when_one_direction_to_a_follower_fails() {

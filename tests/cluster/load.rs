@@ -1,7 +1,7 @@
 //! Clients that write and read while members fail, and checks of the responses.
 //!
 //! Each client of the v2 API repeats three steps: it creates a key, writes one of a few shared registers, and reads a
-//! register linearizably. Clients of the v3 API run at the same time (`transactions.rs`).
+//! register linearizably. The [swarm test](super::swarm) also has clients of the v3 API.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,6 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, wait_until};
 
 use super::linear::{self, Operation};
-use super::transactions::Transactions;
 
 const CLIENTS: usize = 6;
 /// Few, so that their operations overlap.
@@ -30,33 +29,8 @@ struct Observations {
     created: Vec<String>,
 }
 
-/// Running clients of both APIs.
-pub struct Load {
-    v2: V2Load,
-    transactions: Transactions,
-}
-
-impl Load {
-    /// Starts clients at different members.
-    pub fn start(servers: Vec<SocketAddr>) -> Self {
-        Self { transactions: Transactions::start(&servers), v2: V2Load::start(servers) }
-    }
-
-    /// Waits until `count` further writes of the v2 clients are acknowledged.
-    pub fn wait_for_writes(&self, count: u64) {
-        let target = self.v2.acknowledged.load(Ordering::Relaxed) + count;
-        wait_until("writes to be acknowledged", || self.v2.acknowledged.load(Ordering::Relaxed) >= target);
-    }
-
-    /// Stops the clients, and checks their responses.
-    pub fn finish_and_check(self, cluster: &Cluster) {
-        self.v2.finish_and_check(cluster);
-        self.transactions.finish_and_check(cluster);
-    }
-}
-
 /// Running clients of the v2 API.
-pub struct V2Load {
+pub struct Load {
     threads: Vec<JoinHandle<()>>,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -64,7 +38,7 @@ pub struct V2Load {
     begun: Instant,
 }
 
-impl V2Load {
+impl Load {
     /// Starts clients at different members. A client continues with the next member after a server error or a
     /// request without a response.
     pub fn start(servers: Vec<SocketAddr>) -> Self {
@@ -77,6 +51,12 @@ impl V2Load {
         });
         let threads = threads.collect();
         Self { threads, stop, acknowledged, observations, begun }
+    }
+
+    /// Waits until `count` further writes are acknowledged.
+    pub fn wait_for_writes(&self, count: u64) {
+        let target = self.acknowledged.load(Ordering::Relaxed) + count;
+        wait_until("writes to be acknowledged", || self.acknowledged.load(Ordering::Relaxed) >= target);
     }
 
     /// Stops the clients, waits until all members have the same data, and checks the responses: no acknowledged write
@@ -108,7 +88,7 @@ impl V2Load {
     }
 }
 
-impl Drop for V2Load {
+impl Drop for Load {
     /// The clients of a failed test would slow the other tests down.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);

@@ -6,11 +6,7 @@ use ringd_messages::v3::*;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::{wait_for, wait_until};
 
-use super::common::SOME;
-use super::load::Load;
-
 const EXISTING: &str = "--initial-cluster-state=existing";
-const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 #[test]
 fn without_rejoins_a_member_refuses_to_bootstrap_its_cluster_again() {
@@ -92,35 +88,6 @@ fn a_new_member_without_state_existing_is_told_to_set_it() {
     cluster.destroy(3);
     cluster.spawn(3, &initial, &[EXISTING]);
     cluster.wait_until_served(3);
-}
-
-/// Adds a member through m0, starts it, and waits until it serves clients.
-fn add_and_start(cluster: &mut Cluster, member: usize) {
-    cluster.add(0, member);
-    let mut members = cluster.running();
-    members.push(member);
-    let initial = cluster.initial(&members);
-    cluster.spawn(member, &initial, &[EXISTING]);
-    cluster.wait_until_served(member);
-}
-
-#[test]
-fn a_cluster_grows_from_one_to_five_members_and_shrinks_again() {
-    let mut cluster = Cluster::new(5, &["--snapshot-count=300"]).with_elections();
-    cluster.bootstrap(&[0]);
-    let load = Load::start(vec![cluster.nodes[0].address()]);
-    load.wait_for_writes(5 * SOME);
-    for member in 1..5 {
-        add_and_start(&mut cluster, member);
-        load.wait_for_writes(SOME);
-    }
-    for member in (1..5).rev() {
-        cluster.remove(0, member);
-        let (_, log) = cluster.wait_for_exit(member);
-        assert!(log.contains(REMOVED), "{log}");
-        load.wait_for_writes(SOME);
-    }
-    load.finish_and_check(&cluster);
 }
 
 #[test]

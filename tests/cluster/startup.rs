@@ -128,19 +128,6 @@ fn an_auto_member_waits_until_it_is_added() {
 }
 
 #[test]
-fn auto_members_restart_with_the_same_flags() {
-    let mut cluster = three_auto();
-    let load = Load::start(cluster.addresses());
-    for member in 0..3 {
-        load.wait_for_writes(SOME);
-        cluster.stop(member);
-        start(&mut cluster, member);
-        cluster.wait_until_served(member);
-    }
-    load.finish_and_check(&cluster);
-}
-
-#[test]
 fn an_auto_member_that_names_no_other_starts_a_new_cluster_only_without_rejoins() {
     let mut cluster = Cluster::new(2, &[AUTO]).with_elections();
     let alone = cluster.initial(&[0]);

@@ -30,7 +30,7 @@ use super::unrecorded::{OwnWrites, add_unrecorded_writes};
 use super::watchers::{run_long_watch, run_short_watches};
 use super::workload::{ALL_KEYS, Workload, filler_key};
 use crate::cluster::common::SIGTERM;
-use crate::cluster::load::V2Load;
+use crate::cluster::load::Load;
 
 const CLIENTS: u64 = 8;
 const SHORT_WATCHERS: usize = 2;
@@ -134,7 +134,7 @@ fn run_era(operator: &mut Operator, steps: &[Step], restore: Option<Step>) {
             scope.spawn(move || run_long_watch(clients, member, reached, || has_ended.load(SeqCst)));
         }
 
-        let v2_load = V2Load::start(clients.members.clone());
+        let v2_load = Load::start(clients.members.clone());
         let random = operator.hosts.plan.random(&format!("clients after step {}", operator.position));
         with_clients(clients, operator.hosts.plan.data, random, |holders| {
             clients.wait_for_writes(WRITES);
