@@ -119,7 +119,8 @@ impl Node {
             return;
         }
         if shared.machine.proposals.is_numbered() {
-            shared.machine.proposals.send(&mut shared.replica, shared.tick, &mut effects.answers);
+            let applied = shared.machine.applied_term;
+            shared.machine.proposals.send(&mut shared.replica, applied, shared.tick, &mut effects.answers);
         } else if shared.machine.proposals.has_queued() {
             self.propose_once(effects);
         }

@@ -194,6 +194,7 @@ impl Proposals {
             self.outstanding += 1;
             self.bytes += u64::from(bytes);
         }
+        debug_assert_eq!(self.is_awaited(id), token.is_some(), "invariant 1: the identifier finds the client");
     }
 
     /// Adds an entry to the queue. Its data remains in `scratch`.
@@ -240,6 +241,7 @@ impl Proposals {
             // Renewals that are still queued were not sent yet.
             if renewal.id.seq < self.queued_from_seq {
                 let proposal = Proposal::decode(&renewal.data).expect("this node encoded it");
+                debug_assert!(is_renewal(&proposal.command), "invariant 4: only renewals are repeated without numbers");
                 self.push(&Proposal { at, ..proposal }, renewal.client.clone());
             }
             renewal.proposed_at = now;
@@ -257,6 +259,7 @@ impl Proposals {
         self.outstanding += 1;
         self.window.push_back(Some(WaitingClient { token, bytes: 0, since_tick: tick }));
         self.queued_from_seq = self.next_seq();
+        debug_assert!(self.is_awaited(id), "invariant 1: the identifier finds the client");
         id
     }
 
@@ -296,6 +299,7 @@ impl Proposals {
 
     /// Removes the proposals from `from_seq` on, which raft has rejected. Adds their clients to `rejected`, in order.
     pub fn reject_from(&mut self, from_seq: u64, rejected: &mut Vec<ClientToken>) {
+        assert!(!self.is_numbered, "invariant 2: a number that a leader may know isn't given out again");
         while self.next_seq() > from_seq {
             if let Some(Some(waiter)) = self.window.pop_back() {
                 self.outstanding -= 1;
@@ -317,8 +321,11 @@ impl Proposals {
     /// Whether a client of this member waits for a proposal.
     #[must_use]
     pub fn is_awaited(&self, id: ProposalId) -> bool {
-        let offset = id.seq.checked_sub(self.first_seq).filter(|_| id.origin == self.origin);
-        let offset = offset.and_then(|offset| usize::try_from(offset).ok());
+        id.origin == self.origin && self.waits_for(id.seq)
+    }
+
+    fn waits_for(&self, seq: u64) -> bool {
+        let offset = seq.checked_sub(self.first_seq).and_then(|offset| usize::try_from(offset).ok());
         offset.and_then(|offset| self.window.get(offset)).is_some_and(Option::is_some)
     }
 
@@ -334,11 +341,13 @@ impl Proposals {
     fn take_waiter(&mut self, seq: u64) -> Option<WaitingClient> {
         let offset = usize::try_from(seq.checked_sub(self.first_seq)?).ok()?;
         let waiter = self.window.get_mut(offset)?.take();
+        if let Some(waiter) = &waiter {
+            self.outstanding -= 1;
+            self.bytes -= u64::from(waiter.bytes);
+        }
+
         self.trim();
-        let waiter = waiter?;
-        self.outstanding -= 1;
-        self.bytes -= u64::from(waiter.bytes);
-        Some(waiter)
+        waiter
     }
 
     /// The waiting clients with their sequence numbers, in order.
@@ -379,6 +388,10 @@ impl Proposals {
             self.window.pop_front();
             self.first_seq += 1;
         }
+        debug_assert!(
+            self.outstanding <= self.window.len() && (self.outstanding > 0 || self.bytes == 0),
+            "invariant 3: a client leaves the window only for its answer"
+        );
     }
 
     /// Number of waiting clients.

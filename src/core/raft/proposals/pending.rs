@@ -58,6 +58,12 @@ impl Pending {
         self.all.back().is_some_and(|last| last.number > self.sent)
     }
 
+    pub(super) fn push(&mut self, proposal: PendingProposal) {
+        let last = self.all.back().map_or(0, |last| last.number).max(self.sent);
+        assert!(proposal.number > last, "invariant 1: no message has skipped a new proposal");
+        self.all.push_back(proposal);
+    }
+
     /// Removes an applied proposal, and the earlier ones, which can't be applied after it.
     #[inline]
     pub(super) fn applied(&mut self, number: u64) {
@@ -72,8 +78,13 @@ impl Pending {
             || FailoverMutation::RepeatAtOnce.is_on()
     }
 
-    pub(super) fn begin_term(&mut self, term: Term) {
+    pub(super) fn begin_term(&mut self, term: Term, applied: Term) {
         self.all.retain(|proposal| proposal.outlives_term && !FailoverMutation::RepeatNothing.is_on());
+        assert!(
+            self.all.is_empty() || self.stamp.term < applied.get() || FailoverMutation::RepeatAtOnce.is_on(),
+            "invariants 2 and 3: the earlier attempt can't be committed anymore"
+        );
+
         self.stamp.term = term.get();
         self.go_back_to(0);
     }
@@ -104,6 +115,11 @@ impl Pending {
             }
         }
         self.is_repeating = self.has_unsent();
+        debug_assert_eq!(
+            entries.len(),
+            self.all.iter().rev().take_while(|it| it.number > after).filter(|it| it.number <= self.sent).count(),
+            "invariant 1: the message has no gap"
+        );
 
         let is_new_tick = std::mem::replace(&mut self.sent_at, tick) != tick;
         (!entries.is_empty() || is_new_tick && !self.all.is_empty()).then(|| self.stamp.message(after, entries))

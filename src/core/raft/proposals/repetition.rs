@@ -1,4 +1,6 @@
 //! Connects the waiting clients with the pending proposals: which proposals are repeated, and which clients get an error.
+//!
+//! The assertions name the invariants of `proposals.rs`.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -50,37 +52,34 @@ impl Proposals {
         tick: u64,
     ) {
         let number = self.number_of(id.seq);
-        self.pending.all.push_back(PendingProposal {
-            number,
-            kind,
-            data,
-            context,
-            outlives_term: true,
-            since_tick: tick,
-        });
+        self.pending.push(PendingProposal { number, kind, data, context, outlives_term: true, since_tick: tick });
     }
 
     /// Sends the proposals that are due to the leader. [`Self::may_send_in`] must permit that.
-    pub(crate) fn send(&mut self, replica: &mut Replica, tick: u64, responses: &mut Vec<ProposalResponse>) {
+    pub(crate) fn send(
+        &mut self,
+        replica: &mut Replica,
+        applied: Term,
+        tick: u64,
+        responses: &mut Vec<ProposalResponse>,
+    ) {
+        assert!(self.is_numbered, "invariant 4: leaders of lower format levels would append a repetition again");
         if self.pending.stamp().term != replica.term().get() {
             self.drop_abandoned(responses);
-            self.pending.begin_term(replica.term());
+            self.pending.begin_term(replica.term(), applied);
+            debug_assert!(
+                self.pending.all.iter().all(|proposal| self.waits_for(self.seq_of(proposal.number))),
+                "invariant 3: no proposal moves to a later term after its client has got the answer"
+            );
         }
 
         let has_room = !self.pending.is_repeating();
         let mut queued = std::mem::take(&mut self.queued);
         for (data, context) in queued.drain(..) {
             let (id, _) = Proposal::decode_head(&data).expect("this node encoded it");
-            let outlives_term = self.is_awaited(id);
+            let outlives_term = self.waits_for(id.seq);
             let (number, kind) = (self.number_of(id.seq), EntryType::EntryNormal);
-            self.pending.all.push_back(PendingProposal {
-                number,
-                kind,
-                data,
-                context,
-                outlives_term,
-                since_tick: tick,
-            });
+            self.pending.push(PendingProposal { number, kind, data, context, outlives_term, since_tick: tick });
         }
         (self.queued, self.queued_from_seq) = (queued, self.next_seq());
 
