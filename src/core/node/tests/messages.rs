@@ -59,6 +59,26 @@ fn a_late_request_of_a_removed_member_is_not_reported() {
 }
 
 #[test]
+fn a_number_is_taken_once_even_if_a_message_has_it_again() {
+    let mut cluster = TestCluster::with_leader(3);
+    let log_end = |cluster: &TestCluster| cluster.nodes[0].standing(MemberId::new(2)).last_index.get();
+    let before = log_end(&cluster);
+
+    let id = ProposalId { origin: MemberId::new(2), seq: 1 };
+    let mut data = Vec::new();
+    Proposal { id, at: UnixNanos::ZERO, command: Command::Expire { limit: 1 } }.encode_into(&mut data);
+    let entries = [1, 2, 2, 1].map(|index| RaftEntry { index, data: data.clone().into(), ..RaftEntry::default() });
+    let log_term = cluster.nodes[0].term().get();
+    let numbered = PeerMessage { log_term, entries: entries.to_vec().into(), ..message(MessageType::MsgPropose, 2, 0) };
+
+    for _ in 0..2 {
+        cluster.input(0, Input::Peer(numbered.clone()));
+        cluster.run();
+        assert_eq!(log_end(&cluster), before + 2);
+    }
+}
+
+#[test]
 fn proposals_from_non_members_are_rejected() {
     let expire = |from| {
         let mut data = Vec::new();

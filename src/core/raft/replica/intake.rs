@@ -96,11 +96,16 @@ impl Replica {
         let mut room = self.intake.room.unwrap_or(LogRoom::UNLIMITED);
         while let Some((mut message, tick)) = self.intake.waiting.pop_front() {
             self.intake.bytes -= room_for(&message);
+            let dropped = self.intake.dropped;
             if !self.process_proposals(&mut message, &mut room) {
                 self.intake.bytes += room_for(&message);
                 self.intake.waiting.push_front((message, tick));
                 break;
             }
+            debug_assert!(
+                message.entries.is_empty() || Stamp::of(&message).is_some() || self.intake.dropped > dropped,
+                "invariant 2: the loss of a proposal without a number is reported"
+            );
         }
         self.intake.room = self.intake.room.and(Some(room));
     }
@@ -133,8 +138,8 @@ impl Replica {
                 self.reply(message.from, stamp, Reply::Missing { after: taken });
                 return true;
             }
-            if message.index < taken && !FailoverMutation::IgnoreNumbers.is_on() {
-                message.entries.retain(|entry| entry.index > taken);
+            if !FailoverMutation::IgnoreNumbers.is_on() {
+                retain_rising(message, taken);
             }
         }
         self.append_proposals(message, room)
@@ -152,11 +157,16 @@ impl Replica {
 
             let mut entries = message.take_entries().into_vec();
             message.set_entries(entries.split_off(count).into());
+            let first = entries[0].index;
             let last = entries[count - 1].index;
             let is_refused = fitting == 0 || !self.append_entries(entries);
 
             if let Some(stamp) = Stamp::of(message) {
                 let after = std::mem::replace(self.last_taken(message.from, stamp), last);
+                debug_assert!(
+                    after < first && first <= last || FailoverMutation::IgnoreNumbers.is_on(),
+                    "invariant 1: each number is taken once, and in order"
+                );
                 if is_refused {
                     self.reply(message.from, stamp, Reply::Refused { after, last });
                 }
@@ -240,6 +250,17 @@ impl Replica {
             std::mem::take(&mut self.intake.dropped)
         })
     }
+}
+
+/// Removes the proposals up to the number `taken`, and those that a faulty sender has put after a later one.
+fn retain_rising(message: &mut PeerMessage, mut taken: u64) {
+    let mut entries = message.take_entries().into_vec();
+    entries.retain(|entry| {
+        let is_new = entry.index > taken;
+        taken = taken.max(entry.index);
+        is_new
+    });
+    message.set_entries(entries.into());
 }
 
 fn changes_members(message: &PeerMessage) -> bool {
