@@ -1,5 +1,6 @@
-//! When a slow leader follows [`Delays::successor`](super::Delays::successor). A needless election is worse than a late one:
+//! When a slow leader follows [`Delays::successor`](super::Delays::successor). A needless election is worse than a late one.
 //!
+//! Invariants:
 //! 1. The leader must have been slow for two election timeouts, unless its disk stalls.
 //! 2. A pause follows each handover, and doubles with the next one. If the successor is slow from the start, the load is the cause, and the
 //!    longest pause begins.
@@ -59,8 +60,14 @@ impl Handovers {
     /// Begins the pause after a handover. The earlier ones count until the cluster has been calm for long.
     pub fn record(&mut self, term: Term, from: MemberId, delay: Duration) {
         let recent = self.last.filter(|last| last.age.saturating_sub(last.pause) < PAUSE_MAX);
-        let pause = recent.map_or(FIRST_PAUSE, |last| last.pause.saturating_mul(2).min(PAUSE_MAX));
+        // The last pause may come from another member's report, and so have any length.
+        let pause = recent.map_or(FIRST_PAUSE, |last| last.pause.saturating_mul(2).clamp(FIRST_PAUSE, PAUSE_MAX));
         self.last = Some(LastHandover { term, from, delay, pause, age: Duration::ZERO });
+        debug_assert!(self.is_paused(), "invariant 2: a pause follows each handover");
+    }
+
+    fn is_paused(&self) -> bool {
+        self.last.is_some_and(|last| last.age < last.pause)
     }
 }
 
@@ -123,10 +130,21 @@ impl Tenure {
             self.suspect_overload(handovers, patience);
         }
 
-        let is_paused = handovers.last.is_some_and(|last| last.age < last.pause);
+        let is_paused = handovers.is_paused();
         let stall = if is_paused || is_catching_up { danger } else { timing.stall() };
         let is_stalled = meter.disk_wait() >= stall && self.streak.0 >= timing.probe_period * CONFIRMING_PROBES;
-        successor.filter(|_| is_stalled || has_lasted && !is_paused)
+        let successor = successor.filter(|_| is_stalled || has_lasted && !is_paused)?;
+
+        let delay = meter.delays().delay(self.leader);
+        let has_been_slow = self.age >= timing.patience() && self.streak.0 >= timing.patience();
+        let is_in_danger = meter.disk_wait() >= danger;
+        let has_stall = is_in_danger || meter.disk_wait() >= timing.stall();
+        debug_assert!(has_been_slow || has_stall, "invariant 1: the slowness has lasted, or the disk stalls");
+        debug_assert!(!is_paused || is_in_danger, "invariants 2 and 4: only a dangerous stall ends a pause");
+        debug_assert!(!is_catching_up || delay > Some(timing.stall()), "invariant 3: only long delays end a catch-up");
+        debug_assert!(!is_catching_up || has_been_slow || is_in_danger, "invariant 4: no short stall ends a catch-up");
+        debug_assert!(!is_chosen || delay > self.first_delay, "invariant 5: a chosen leader has become slower");
+        Some(successor)
     }
 
     /// Reports that this leader can't keep up. Begins the longest pause if it has never done better than its predecessor.
@@ -151,4 +169,16 @@ fn pauses_double_up_to_ten_minutes_and_are_forgotten_after_a_calm_time() {
         handovers.last.unwrap().pause.as_secs()
     });
     assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 600, 600, 10]);
+}
+
+#[test]
+fn a_pause_follows_a_handover_whatever_another_member_has_reported() {
+    let from = MemberId::new(1);
+    let last =
+        LastHandover { term: Term::new(1), from, delay: Duration::ZERO, pause: Duration::ZERO, age: Duration::ZERO };
+    let mut handovers = Handovers::default();
+    handovers.merge(Handovers { last: Some(last), chosen: None });
+
+    handovers.record(Term::new(2), from, Duration::ZERO);
+    assert_eq!(handovers.last.unwrap().pause, FIRST_PAUSE);
 }

@@ -1,7 +1,9 @@
 //! Leadership transfers: before the process stops, at a client's request, and when the leader is slow (`raft/delays.rs`).
 //!
-//! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A slow leader whose transfer times
-//! out resigns, because the request may wait behind its appends for any time.
+//! Invariants:
+//! 1. Within an election timeout, a stop request results in a [`Notice::NotLeading`], even if no other member can lead, and a client's
+//!    request gets its answer.
+//! 2. A slow leader whose transfer times out resigns, because the request may wait behind its appends for any time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -94,8 +96,14 @@ impl Handover {
             self.meter.tick(replica, passed, notices);
             self.history.advance(passed);
             self.advance_probations(replica, passed);
+
+            let must_resign = cfg!(debug_assertions) && self.has_failed_to_leave(replica);
             self.leave_if_slow(replica, passed, notices);
+            debug_assert!(!must_resign || !replica.is_leader(), "invariant 2: a slow leader doesn't stay");
         }
+
+        let mut waiting = self.stop_since.into_iter().chain(self.requested.map(|request| request.since));
+        debug_assert!(waiting.all(|since| tick <= since + election_ticks), "invariant 1: no request waits for long");
     }
 
     fn advance_request(
@@ -149,6 +157,13 @@ impl Handover {
         let delay = self.meter.delays().delay(own).unwrap_or_default().max(self.meter.disk_wait());
         self.history.record(term, own, delay);
         notices.push(Notice::TransferringLeadership { to, stalled_ms: delay.as_millis() as u64 });
+    }
+
+    /// Whether the transfer of a slow leader has ended without an election, and the leader is still slow.
+    fn has_failed_to_leave(&self, replica: &Replica) -> bool {
+        let is_same_term = self.tenure.as_ref().is_some_and(|tenure| tenure.term == replica.term());
+        let has_ended = self.is_leaving && is_same_term && !replica.is_transferring();
+        has_ended && !self.stays_when_slow && self.meter.delays().is_slow(replica.id())
     }
 
     fn advance_probations(&mut self, replica: &Replica, passed: Duration) {
