@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use ringd_storage::io::medium::Medium;
-use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::v3::{Put, Write};
 use ringd_storage::payload::{AlarmKind, KeyWrite};
 
 use super::Node;
@@ -20,7 +20,7 @@ use crate::raft::proposals::PROPOSAL_OVERHEAD_BYTES;
 use crate::state::machine::Machine;
 use crate::state::memory_quota::MemoryNeed;
 use crate::state::priority::Priority;
-use crate::state::quota::{QuotaAlarm, Quotas};
+use crate::state::quota::{PrefixQuota, QuotaAlarm, Quotas};
 use crate::{v2, v3};
 
 /// If users and roles take more than this, the quota limits them, too.
@@ -146,17 +146,24 @@ impl Node {
 
         let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
         let check = WriteCheck { node: self, write, growth, cost };
-        check.alarms()?;
-        let fit = check.prefixes()?;
-        check.may_proceed(fit)?;
+        let was_settled = cfg!(debug_assertions) && self.is_size_settled();
+        let verdict = check.decide(log, bytes);
 
-        match check.room(fit).and_then(|()| verdict(log.admit(bytes, || check.change_on_disk()))) {
-            // Compacted versions take room, but other clients that still read them must not make this write fail.
-            Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota) if self.mvcc().urge_compaction() => {
-                Err(Obstacle::Later)
-            }
-            verdict => verdict.inspect(|()| check.add_to_prefixes()),
-        }
+        debug_assert!(
+            verdict.is_err() || !check.might_exceed() || was_settled && self.waits_for_next_proposal(),
+            "invariant 1: writes that might exceed a quota are accepted one at a time"
+        );
+        debug_assert!(check.permits_obstacle(verdict), "invariant 2: a quota only rejects what it counts");
+        debug_assert!(
+            verdict.is_err() || !self.is_over_quota() || check.may_use_reserve(),
+            "invariant 3: only Kubernetes enlarges a state that is over its quota, and only within the reserve"
+        );
+        verdict.inspect(|()| check.add_to_prefixes())
+    }
+
+    /// Whether writes that might exceed a quota will wait for the next proposal.
+    fn waits_for_next_proposal(&self) -> bool {
+        self.limits.might_not_fit.get() > self.proposals_settled().1
     }
 
     /// Whether the last write that might have exceeded a quota was applied or dropped.
@@ -177,6 +184,20 @@ struct WriteCheck<'a> {
 }
 
 impl WriteCheck<'_> {
+    fn decide<M: Medium>(&self, log: &mut LogManager<M>, bytes: usize) -> Verdict {
+        self.alarms()?;
+        let fit = self.prefixes()?;
+        self.may_proceed(fit)?;
+
+        match self.room(fit).and_then(|()| verdict(log.admit(bytes, || self.change_on_disk()))) {
+            // Compacted versions take room, but other clients that still read them must not make this write fail.
+            Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota) if self.node.mvcc().urge_compaction() => {
+                Err(Obstacle::Later)
+            }
+            verdict => verdict,
+        }
+    }
+
     /// Checks the replicated alarms, which as in etcd only concern the v3 API.
     fn alarms(&self) -> Verdict {
         let is_on = |kind| matches!(self.write, ClientWrite::V3(_)) && self.node.alarms().is_on(kind);
@@ -313,5 +334,45 @@ impl WriteCheck<'_> {
             ClientWrite::V3(write) => Priority::of(write, self.node.mvcc()),
             _ => Priority::Ordinary,
         }
+    }
+}
+
+/// The invariants, without the shortcuts of the steps. They look up keys for each write, so only debug builds check them.
+impl WriteCheck<'_> {
+    /// Whether the write and those in progress at this member can take the state or a prefix beyond the limit for its priority.
+    fn might_exceed(&self) -> bool {
+        let node = self.node;
+        let exceeds = |bytes: u64, quota: u64| bytes > quota && bytes > self.priority().limit(quota);
+        let exceeds_prefix = |(quota, writes): (&PrefixQuota, &PrefixWrites)| {
+            let ClientWrite::V3(write) = self.write else { return false };
+            let prefix = quota.prefix.as_bytes();
+            let growth = node.mvcc().prefix_growth(prefix, write).unwrap_or(0);
+            growth > 0 && exceeds(node.mvcc().prefix_bytes(prefix) + writes.bytes + growth, quota.bytes)
+        };
+
+        let state_bytes = node.quota_bytes() + node.write_bytes_outstanding() + self.growth;
+        exceeds(state_bytes, node.quotas().state_bytes) && self.change() == SizeChange::Grows
+            || node.quotas().prefixes.iter().zip(node.limits.prefix_writes.borrow().iter()).any(exceeds_prefix)
+    }
+
+    fn permits_obstacle(&self, verdict: Verdict) -> bool {
+        match (verdict, self.write) {
+            (Err(Obstacle::OverQuota), ClientWrite::Auth { can_grow }) => can_grow,
+            (Err(Obstacle::OverQuota), _) => self.change() == SizeChange::Grows,
+            (Err(Obstacle::PrefixFull(position)), write) => {
+                let prefix = self.node.quotas().prefixes[position].prefix.as_bytes();
+                let enlarges = |put: &Put<'_>| put.key.starts_with(prefix) && !put.ignore_value;
+                matches!(write, ClientWrite::V3(write) if v3::has_put(write, enlarges))
+            }
+            _ => true,
+        }
+    }
+
+    fn may_use_reserve(&self) -> bool {
+        let node = self.node;
+        let is_in_reserve = |priority: Priority| {
+            priority > Priority::Ordinary && node.quota_bytes() <= priority.limit(node.quotas().state_bytes)
+        };
+        self.change() != SizeChange::Grows || !node.is_in_trial() && is_in_reserve(self.priority())
     }
 }
