@@ -3,7 +3,11 @@
 //!
 //! A member that has run before needs *witnesses*: a majority of the other voters must have their logs, and must be calling this
 //! process. One of them then has each write that the lost log had acknowledged. A copy of a running member never gets their calls.
-//! Only calls prove the shared secret, so answers alone never make a member give up its files.
+//!
+//! Invariants:
+//! 1. Only calls prove the shared secret, so answers alone never make a member give up its files.
+//! 2. A member with files never takes itself for a new one.
+//! 3. A log that replaces a lost one has witnesses, and no caller knows a later generation.
 //!
 //! [`super::presence`] keeps the lost log from returning, and [`crate::raft::vote_guard`] restricts the votes.
 
@@ -124,6 +128,28 @@ pub(crate) const fn is_witness(standing: &Standing, presence: &Presence) -> bool
 impl Applicant {
     /// Decides after a round of questions. `has_listened` is set if running peers have had the time to call before that round.
     pub fn decide(&mut self, answers: &[Answer], calls: &[Call], has_listened: bool, now: UnixNanos) -> Verdict {
+        let verdict = self.apply_rule(answers, calls, has_listened, now);
+        let calls_to = |identity: Identity| calls.iter().filter(move |call| call.to == identity);
+
+        if let Verdict::Join(identity) | Verdict::Rejoin(identity, _) = verdict {
+            assert!(calls_to(identity).next().is_some(), "invariant 1: a member has called");
+        }
+        assert!(verdict != Verdict::FirstStart || self.loss.is_none(), "invariant 2: a new member has no files");
+        if let Verdict::Rejoin(identity, generation) = verdict {
+            debug_assert!(
+                calls_to(identity).any(|call| is_witness(&call.standing, &call.presence))
+                    || RejoinMutation::NeedNoWitnesses.is_on(),
+                "invariant 3: a caller has the acknowledged writes"
+            );
+            debug_assert!(
+                calls_to(identity).all(|call| call.presence.generation(identity.member).rejoins <= generation.rejoins),
+                "invariant 3: the new log has the latest generation"
+            );
+        }
+        verdict
+    }
+
+    fn apply_rule(&mut self, answers: &[Answer], calls: &[Call], has_listened: bool, now: UnixNanos) -> Verdict {
         let is_recent = |at: UnixNanos| Duration::from_nanos(now.get().abs_diff(at.get())) < REPAIR_PAUSE;
         match self.loss {
             Some(Loss::SecondCluster) => return Verdict::Refuse(Refusal::SecondCluster),

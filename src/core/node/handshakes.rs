@@ -1,8 +1,13 @@
 //! Decides with which processes this member has streams, and notices from their handshakes that its own log is unusable. The rules
 //! are in [`crate::cluster::presence`].
+//!
+//! Invariants:
+//! 1. There is no stream with a log of an earlier generation than the known one, except to learn of a removal.
+//! 2. A member is told its own generation only when that is durable here.
 
 use ringd_storage::ids::{Generation, MemberId};
 use ringd_storage::log::rejoin_notes::{Generations, Loss, RejoinNotes};
+use ringd_storage::mutation::RejoinMutation;
 
 use super::Node;
 use crate::cluster::membership::BOOTSTRAP_TERM;
@@ -94,12 +99,15 @@ impl Node {
             |member: MemberId| member == self.shared.config.id || !self.known_members().is_removed(member);
         let others = known.iter().filter(|(member, _)| **member != peer && is_passed_on(**member));
         let generations = stored.get_key_value(&peer).into_iter().chain(others).take(GENERATIONS_MAX);
+        let generations: Generations = generations.map(|(member, generation)| (*member, *generation)).collect();
+        debug_assert_eq!(generations.get(&peer), stored.get(&peer), "invariant 2: the peer's generation is durable");
+
         Presence {
             process: self.shared.config.seed,
             reached,
             founding_id: None,
             is_rejoining: self.is_rejoining(),
-            generations: generations.map(|(member, generation)| (*member, *generation)).collect(),
+            generations,
         }
     }
 
@@ -136,6 +144,13 @@ impl Node {
         if standing.knows_you && self.has_begun_as_new() {
             return Err(Objection::Unusable(Loss::Missing));
         }
+
+        debug_assert!(
+            presence.as_ref().is_none_or(|theirs| theirs.generation(member) >= self.generation(member))
+                || standing.removed_you
+                || RejoinMutation::AcceptOldDirectory.is_on(),
+            "invariant 1: the peer has its latest log"
+        );
 
         let may_be_copy = !is_response && presence.is_some();
         if may_be_copy || self.start.is_rejoining() && !is_witness(&standing, &presence.unwrap_or_default()) {
