@@ -1,16 +1,19 @@
 //! The conditions of one run: the cluster's settings, the load, and which faults happen how often.
 //!
 //! Each seed disables some kinds of faults and makes others frequent (swarm testing). Disabling a further kind with a flag does
-//! not change the random numbers for the other kinds.
+//! not change the random numbers for the other kinds. `plan.rs` has the features.
 
 use std::time::Duration;
 
+use ringd_core::disk::snapshot_files::layers_for;
 use ringd_core::node::ComparisonPolicy;
 use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::payload::FormatLevel;
 
 use crate::events::{MICRO, MILLI, Nanos, SECOND};
+use crate::plan::{Feature, Plan};
 use crate::rng::Rng;
+use crate::sickness::Case;
 
 /// The discriminants are the indexes in [`FAULT_KINDS`]. Each kind draws from a random stream with its own number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,8 +142,11 @@ impl FaultKind {
 /// From this seed on, clusters begin with etcd members.
 pub const FIRST_TAKEOVER_SEED: u64 = 1_000_000_000_000_000_000;
 
-/// Lower seeds have unlimited memory, fast transfers, no archives and no index, because the tests rely on the bugs that they find.
-pub(crate) const FIRST_VARIED_SEED: u64 = 1000;
+/// `--ringd-history-retention`
+const DEFAULT_HISTORY: Duration = Duration::from_secs(24 * 3600);
+/// `--corrupt-check-time`
+const DEFAULT_COMPARISONS: ComparisonPolicy =
+    ComparisonPolicy { interval: Some(Duration::from_secs(3600)), interval_after_compaction: None, at_start: false };
 /// Enough for the state of any run, but unlike [`MemoryCapacity::UNLIMITED`], members announce it.
 const AMPLE_MEMORY: MemoryCapacity = MemoryCapacity { fixed: 1 << 30, ..MemoryCapacity::UNLIMITED };
 
@@ -223,83 +229,115 @@ pub struct RunConfig {
 impl RunConfig {
     /// Draws the conditions of a seed, without the disabled kinds of faults.
     pub fn draw(seed: u64, disabled: DisabledFaults) -> Self {
-        let mut rng = Rng::new(seed, 1000);
-        let mut fault_intervals = [0; FAULT_KINDS.len()];
-        let mut enabled = [false; FAULT_KINDS.len()];
-        for kind in FAULT_KINDS {
-            let mut kind_rng = Rng::new(seed, 2000 + kind.index() as u64);
-            let drawn = kind_rng.chance(450_000);
-            enabled[kind.index()] = drawn && disabled & (1 << kind.index()) == 0;
-            if let Some(mean) = kind.mean_interval().filter(|_| enabled[kind.index()]) {
-                fault_intervals[kind.index()] = kind_rng.range(mean / 3, mean * 2);
-            }
-        }
-        let is_enabled = |kind: FaultKind| enabled[kind.index()];
-        let members = *rng.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-        let replaces_etcd = seed >= FIRST_TAKEOVER_SEED;
-        let grows = !replaces_etcd && members == 3 && Rng::new(seed, 1008).chance(200_000);
-        let v2_clients = rng.range(2, 7) as u16;
-        let v2_watchers = rng.range(1, 4) as u16;
-        let think_time = rng.range(100 * MILLI, 500 * MILLI);
-        let loss_ppm = rng.range(2_000, 80_000) as u32;
-        let delay_ppm = rng.range(2_000, 80_000) as u32;
-        let duplicate_ppm = rng.range(2_000, 50_000) as u32;
-        let snapshot_break_ppm = rng.range(100_000, 600_000) as u32;
-        let clock_skew = rng.range(MILLI, 3 * SECOND);
-        let value_bytes = *rng.pick(&[24, 64, 400, 2000]);
+        Self::of(&Plan::draw(seed).with_disabled(disabled))
+    }
+
+    /// Each value has a random stream of its own, so no value changes with another one that it doesn't depend on.
+    #[doc(hidden)]
+    pub fn of(plan: &Plan) -> Self {
+        let mut config = match Case::measured_in(plan) {
+            Some(case) => case.config(plan.seed),
+            None => Self::draw_cluster(plan.seed).with_faults(plan),
+        };
+        config.add_features(plan);
+        config
+    }
+
+    /// The machines and the load. The settings are the server's defaults, except for the sizes of the log.
+    fn draw_cluster(seed: u64) -> Self {
+        let rng = |name| Rng::named(seed, name);
+        let value_bytes = *rng("values").pick(&[24, 64, 400, 2000]);
         // With small segments, new segments begin and old ones are recycled often. A segment must still have space for the
         // entries that a follower may receive in one turn.
-        let segment_bytes = if value_bytes < 100 { *rng.pick(&[64 << 10, 256 << 10]) } else { 256 << 10 };
+        let segment_bytes = if value_bytes < 100 { *rng("segments").pick(&[64 << 10, 256 << 10]) } else { 256 << 10 };
         let max_entries = segment_bytes * 2 / 5 / (value_bytes + 150);
-        let short_tail = *Rng::new(seed, 1012).pick(&[0, 0, 1 << 10, 8 << 10]);
-        let min_latency = rng.range(50 * MICRO, 500 * MICRO);
+
         Self {
-            members: if grows { 1 } else { members },
-            grows,
-            replaces_etcd,
-            v2_clients,
-            v2_watchers,
-            v3_clients: Rng::new(seed, 1005).range(0, 5) as u16,
-            think_time,
-            fault_intervals,
-            loss_ppm: if is_enabled(FaultKind::Loss) { loss_ppm } else { 0 },
-            delay_ppm: if is_enabled(FaultKind::Delay) { delay_ppm } else { 0 },
-            duplicate_ppm: if is_enabled(FaultKind::Duplicate) { duplicate_ppm } else { 0 },
-            bad_read_ppm: if is_enabled(FaultKind::BadRead) { 50_000 } else { 0 },
-            snapshot_break_ppm: if is_enabled(FaultKind::SnapshotBreak) { snapshot_break_ppm } else { 0 },
-            clock_skew: if is_enabled(FaultKind::ClockSkew) { clock_skew } else { 0 },
-            latency: (min_latency, rng.range(100 * MICRO, 5 * MILLI)),
-            sync_time: rng.range(200 * MICRO, 4 * MILLI),
-            max_turn_delay: *rng.pick(&[0, 0, 100 * MICRO, MILLI]),
-            snapshot_entries: rng.range(20, 400.min(max_entries)),
-            layers: *Rng::new(seed, 1002).pick(&[1, 2, 5]),
-            catch_up_entries: rng.range(1, 150.min(max_entries / 2)),
-            lagging_bytes: draw_lagging_bytes(seed),
-            values_on_disk: Rng::new(seed, 1007).chance(500_000),
-            log_bytes: *Rng::new(seed, 1003).pick(&[u64::MAX, u64::MAX, short_tail]),
-            history_events: *rng.pick(&[10, 50, 1000]),
-            fault_period: rng.range(20, 60) * SECOND,
+            replaces_etcd: seed >= FIRST_TAKEOVER_SEED,
+            v2_clients: rng("v2 clients").range(2, 7) as u16,
+            v2_watchers: rng("v2 watchers").range(1, 4) as u16,
+            v3_clients: rng("v3 clients").range(0, 5) as u16,
+            think_time: rng("think time").range(100 * MILLI, 500 * MILLI),
+            latency: (rng("latency").range(50 * MICRO, 500 * MICRO), rng("jitter").range(100 * MICRO, 5 * MILLI)),
+            sync_time: rng("syncs").range(200 * MICRO, 4 * MILLI),
+            max_turn_delay: *rng("turns").pick(&[0, 0, 100 * MICRO, MILLI]),
+            snapshot_entries: rng("snapshots").range(20, 400.min(max_entries)),
+            catch_up_entries: rng("catch-up").range(1, 150.min(max_entries / 2)),
+            fault_period: rng("fault period").range(20, 60) * SECOND,
             value_bytes,
             segment_bytes,
-            auto_bootstrap: Rng::new(seed, 1006).chance(500_000),
-            // On limited disks, snapshots must make room for the log from time to time.
-            disk_bytes: Rng::new(seed, 1004)
-                .pick(&[None, Some(10 * segment_bytes), Some(6 * segment_bytes)])
-                .filter(|_| !replaces_etcd),
-            format_level: match seed % 16 {
-                _ if replaces_etcd => FormatLevel::CURRENT,
-                11 => FormatLevel::LEVEL_6,
-                12 => FormatLevel::LEVEL_1,
-                13 => FormatLevel::LEVEL_2,
-                _ => FormatLevel::CURRENT,
-            },
-            applied_per_turn: *Rng::new(seed, 1009).pick(&[None, None, Some(1), Some(8 << 10)]),
-            comparisons: draw_comparisons(&mut Rng::new(seed, 1010)),
-            defragments: Rng::new(seed, 1011).chance(250_000),
-            history: matches!(seed % 16, 5 | 12 | 14)
-                .then(|| std::time::Duration::from_secs(*Rng::new(seed, 1060).pick(&[1, 5, 3600]))),
-            erases: seed % 16 >= 14,
-            memory: draw_memory(seed),
+            layers: layers_for(u64::MAX),
+            history: Some(DEFAULT_HISTORY),
+            lagging_bytes: u64::MAX,
+            comparisons: DEFAULT_COMPARISONS,
+            ..Self::without_faults(*rng("members").pick(&[1, 3, 3, 3, 3, 3, 5, 5]))
+        }
+    }
+
+    fn with_faults(mut self, plan: &Plan) -> Self {
+        for kind in FAULT_KINDS.into_iter().filter(|kind| plan.has_fault(*kind)) {
+            let mut rng = Rng::named(plan.seed, kind.name());
+            if let Some(mean) = kind.mean_interval() {
+                self.fault_intervals[kind.index()] = rng.range(mean / 3, mean * 2);
+            }
+            match kind {
+                FaultKind::Loss => self.loss_ppm = rng.range(2_000, 80_000) as u32,
+                FaultKind::Delay => self.delay_ppm = rng.range(2_000, 80_000) as u32,
+                FaultKind::Duplicate => self.duplicate_ppm = rng.range(2_000, 50_000) as u32,
+                FaultKind::SnapshotBreak => self.snapshot_break_ppm = rng.range(100_000, 600_000) as u32,
+                FaultKind::ClockSkew => self.clock_skew = rng.range(MILLI, 3 * SECOND),
+                FaultKind::BadRead => self.bad_read_ppm = 50_000,
+                _ => {}
+            }
+        }
+        self
+    }
+
+    /// Adds the features that have fields here. The modules of the others ask the plan themselves.
+    fn add_features(&mut self, plan: &Plan) {
+        self.auto_bootstrap = plan.has(Feature::AutoBootstrap);
+        self.values_on_disk = plan.has(Feature::ValuesOnDisk);
+        self.defragments = plan.has(Feature::Defragments);
+        self.erases = plan.has(Feature::Erasures);
+        if plan.has(Feature::Growth) {
+            self.members = 1;
+            self.grows = true;
+        }
+
+        if let Some(mut rng) = plan.stream(Feature::Comparisons) {
+            self.comparisons.interval = Some(Duration::from_nanos(rng.range(SECOND, 10 * SECOND)));
+            self.comparisons.at_start = rng.chance(400_000);
+        }
+        if let Some(mut rng) = plan.stream(Feature::FewEvents) {
+            self.history_events = *rng.pick(&[10, 50]);
+        }
+        if let Some(mut rng) = plan.stream(Feature::FewLayers) {
+            self.layers = *rng.pick(&[1, 2, 5]);
+        }
+        if let Some(mut rng) = plan.stream(Feature::FollowerLimit) {
+            self.lagging_bytes = *rng.pick(&[0, 0, 0, 16 << 10, 64 << 10]);
+        }
+        if let Some(mut rng) = plan.stream(Feature::ShortHistory) {
+            self.history = rng.pick(&[None, Some(1), Some(5)]).map(Duration::from_secs);
+        }
+        if let Some(mut rng) = plan.stream(Feature::ShortLog) {
+            self.log_bytes = *rng.pick(&[0, 0, 1 << 10, 8 << 10]);
+        }
+        if let Some(mut rng) = plan.stream(Feature::ShortTurns) {
+            self.applied_per_turn = Some(*rng.pick(&[1, 8 << 10]));
+        }
+        if let Some(mut rng) = plan.stream(Feature::SmallDisks) {
+            self.disk_bytes = Some(rng.pick(&[6, 10]) * self.segment_bytes);
+        }
+        if let Some(mut rng) = plan.stream(Feature::Upgrade) {
+            self.format_level = *rng.pick(&[FormatLevel::LEVEL_1, FormatLevel::LEVEL_2, FormatLevel::LEVEL_6]);
+        }
+
+        if let Some(mut rng) = plan.stream(Feature::SmallMemory) {
+            self.memory.fixed = rng.range(2 << 10, 16 << 10);
+            self.memory.values = rng.range(4 << 10, 64 << 10);
+        } else if plan.has(Feature::SmallMember) {
+            self.memory = AMPLE_MEMORY;
         }
     }
 
@@ -354,38 +392,11 @@ impl RunConfig {
         if self.lagging_bytes == u64::MAX { 8 * SECOND } else { 300 * MILLI }
     }
 
-    /// The memory of the first host, if the state may outgrow it.
-    pub(crate) fn small_memory(&self, seed: u64) -> Option<MemoryCapacity> {
-        let fixed = Rng::new(seed, 1101).range(2 << 10, 16 << 10);
-        (self.memory == AMPLE_MEMORY).then_some(MemoryCapacity { fixed, ..AMPLE_MEMORY })
+    /// The memory of the first host, which the state may outgrow.
+    pub(crate) fn first_memory(&self, plan: &Plan) -> MemoryCapacity {
+        let small = plan.stream(Feature::SmallMember).map_or(u64::MAX, |mut rng| rng.range(2 << 10, 16 << 10));
+        MemoryCapacity { fixed: self.memory.fixed.min(small), ..self.memory }
     }
-}
-
-/// The server has no limit. With a low one, followers need more snapshots, which is the more complex case.
-fn draw_lagging_bytes(seed: u64) -> u64 {
-    let mut rng = Rng::new(seed, 1001);
-    let limit = *rng.pick(&[0, 0, 0, 16 << 10, 64 << 10]);
-    if (FIRST_VARIED_SEED..FIRST_TAKEOVER_SEED).contains(&seed) && rng.chance(500_000) { u64::MAX } else { limit }
-}
-
-fn draw_memory(seed: u64) -> MemoryCapacity {
-    let mut rng = Rng::new(seed, 1100);
-    match seed % 16 {
-        _ if seed < FIRST_VARIED_SEED => MemoryCapacity::UNLIMITED,
-        9 => MemoryCapacity {
-            fixed: rng.range(2 << 10, 16 << 10),
-            physical: u64::MAX,
-            values: rng.range(4 << 10, 64 << 10),
-        },
-        10 if seed < FIRST_TAKEOVER_SEED => AMPLE_MEMORY,
-        _ => MemoryCapacity::UNLIMITED,
-    }
-}
-
-fn draw_comparisons(rng: &mut Rng) -> ComparisonPolicy {
-    let interval = Duration::from_nanos(rng.range(SECOND, 10 * SECOND));
-    let (interval, at_start) = (rng.chance(500_000).then_some(interval), rng.chance(200_000));
-    ComparisonPolicy { interval, interval_after_compaction: None, at_start }
 }
 
 #[cfg(test)]
@@ -396,6 +407,41 @@ mod tests {
     fn fault_kinds_are_found_by_index_and_name() {
         assert!(FAULT_KINDS.iter().enumerate().all(|(index, kind)| kind.index() == index));
         assert!(FAULT_KINDS.iter().all(|kind| FaultKind::from_name(kind.name()) == Some(*kind)));
+    }
+
+    #[test]
+    fn a_feature_changes_only_its_own_fields() {
+        let own_fields = |feature| match feature {
+            Feature::AutoBootstrap => "auto_bootstrap",
+            Feature::Comparisons => "comparisons",
+            Feature::Defragments => "defragments",
+            Feature::Erasures => "erases",
+            Feature::FewEvents => "history_events",
+            Feature::FewLayers => "layers",
+            Feature::FollowerLimit => "lagging_bytes",
+            Feature::Growth => "members grows",
+            Feature::ShortHistory => "history",
+            Feature::ShortLog => "log_bytes",
+            Feature::ShortTurns => "applied_per_turn",
+            Feature::SmallDisks => "disk_bytes",
+            Feature::SmallMember | Feature::SmallMemory => "memory",
+            Feature::Upgrade => "format_level",
+            Feature::ValuesOnDisk => "values_on_disk",
+            _ => "",
+        };
+        let other_fields = |plan: &Plan, feature| {
+            let text = format!("{:#?}", RunConfig::of(plan)).replace("\n     ", "");
+            let is_own =
+                |line: &str| own_fields(feature).split(' ').any(|own| line.starts_with(&format!("    {own}:")));
+            // The other lines only close brackets.
+            text.lines().filter(|line| line.contains(':') && !is_own(line)).collect::<String>()
+        };
+
+        for plan in (0..50).map(Plan::draw).filter(|plan| !plan.has(Feature::Measured)) {
+            for feature in plan.features() {
+                assert_eq!(other_fields(&plan, feature), other_fields(&plan.without(feature), feature), "{feature:?}");
+            }
+        }
     }
 
     #[test]

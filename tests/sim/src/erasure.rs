@@ -12,6 +12,8 @@ use ringd_storage::payload::{KeyWrite, WriteMethod};
 use crate::events::HostId;
 use crate::marks::Mark;
 use crate::operator::OPERATOR_SLOT;
+use crate::plan::Feature;
+use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 
 /// How many of the operator's checks in a million take the next step.
@@ -31,8 +33,8 @@ enum SecretStage {
     Deleted(ErasedUntil),
 }
 
-#[derive(Default)]
 pub struct Secrets {
+    rng: Rng,
     stage: SecretStage,
     /// The number of the newest secret.
     number: u64,
@@ -40,6 +42,13 @@ pub struct Secrets {
     deleted: Vec<(u64, RaftIndex)>,
     /// How often the files of a member were searched for at least one secret.
     pub searches: u64,
+}
+
+impl Secrets {
+    pub fn new(seed: u64) -> Self {
+        let rng = Rng::named(seed, Feature::Erasures.name());
+        Self { rng, stage: SecretStage::default(), number: 0, deleted: Vec::new(), searches: 0 }
+    }
 }
 
 fn secret_text(number: u64) -> String {
@@ -50,10 +59,10 @@ impl Simulation {
     /// Takes the next step in the life of a secret, from time to time.
     pub(crate) fn maybe_erase(&mut self) {
         let serving = self.serving();
-        if !self.config.erases || serving.is_empty() || !self.rng.chance(STEP_PPM) {
+        if !self.config.erases || serving.is_empty() || !self.secrets.rng.chance(STEP_PPM) {
             return;
         }
-        let host = *self.rng.pick(&serving);
+        let host = *self.secrets.rng.pick(&serving);
         let at = self.hosts[usize::from(host)].clock(self.now);
         let node = &self.hosts[usize::from(host)].process.as_ref().expect("the host serves clients").node;
         let now =

@@ -106,13 +106,21 @@ impl Simulation {
             group.iter().filter(|other| is_linked(*member, **other) && is_voter(**other)).count() > voters.len() / 2
         };
         let is_sick_leader = |other: &HostId| {
-            let is_heard = !self.is_paused(*other) && group.iter().any(|member| !self.network.is_cut(*other, *member));
+            // Between the short pauses of a processor limit, a leader still sends its heartbeats.
+            let short_pause = if self.symptom_of(*other).is_some() { TICK } else { 0 };
+            let is_stopped = self.host_faults[usize::from(*other)].paused_until > self.now + short_pause;
+            let is_heard = !is_stopped && group.iter().any(|member| !self.network.is_cut(*other, *member));
             is_heard && self.node(*other).is_some_and(|node| node.is_leader())
         };
 
         let is_healthy = group.contains(&host) && group.iter().all(has_majority) && !others.iter().any(is_sick_leader);
         let ticks = &mut self.failovers.healthy_ticks[usize::from(host)];
         *ticks = if is_healthy { *ticks + 1 } else { 0 };
+    }
+
+    /// For how long the host has been healthy.
+    pub(crate) fn healthy_time(&self, host: HostId) -> Nanos {
+        self.failovers.healthy_ticks[usize::from(host)] * TICK
     }
 
     fn has_no_fault(&self, host: HostId) -> bool {

@@ -12,6 +12,7 @@ use ringd_storage::payload::FormatLevel;
 use crate::config::FaultKind;
 use crate::events::{HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::host::{Host, MemberProcess};
+use crate::marks::Mark;
 use crate::simulation::Simulation;
 
 /// How many power cuts in a million affect all hosts at once.
@@ -385,6 +386,9 @@ impl Simulation {
             return;
         }
         self.note(host, format_args!("{how}"));
+        if self.sickness.illness.is_some() {
+            self.mark(Mark::CrashDuringSickness);
+        }
         self.note_disturbance();
         self.host_faults[at].crash_after = None;
         self.break_connections(host);
@@ -400,6 +404,7 @@ impl Simulation {
         self.note(0, format_args!("all faults end"));
         self.network.heal();
         self.enlarge_memory();
+        self.remove_quotas();
         for host in 0..self.hosts.len() {
             self.hosts[host].disk.fill(false);
             let host_faults = &mut self.host_faults[host];

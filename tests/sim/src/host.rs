@@ -23,7 +23,6 @@ use ringd_core::disk::retention::KeepPolicy;
 use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd_core::event::{Install, SnapshotSummary};
 use ringd_core::input::Input;
-use ringd_core::node::admission::{ClientWrite, Verdict};
 use ringd_core::node::log_reads::LogRead;
 use ringd_core::node::turn::MemberCore;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
@@ -499,11 +498,6 @@ impl MemberProcess {
             Step::Close(..) => self.log.retry_allocation(),
         }
         true
-    }
-
-    /// Whether a write of this size is accepted.
-    pub(crate) fn admit_write(&mut self, bytes: usize, write: ClientWrite<'_>) -> Verdict {
-        self.node.admit_write(&mut self.log, write, bytes)
     }
 
     /// Processes a message of another member. Returns `false` if it is dropped, because the log has no space for its entries.

@@ -18,8 +18,11 @@ mod lost_disks;
 pub mod marks;
 pub mod network;
 pub mod operator;
+#[doc(hidden)]
+pub mod plan;
 mod probes;
 mod progress;
+mod quotas;
 mod rejoin;
 pub mod rng;
 pub mod run;

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use clap::{CommandFactory as _, Parser};
 use ringsim::config::{DisabledFaults, FAULT_KINDS, FaultKind};
 use ringsim::events::SECOND;
-use ringsim::run::{RunOutcome, catch_panics, exit_code, fault_names, run, shrink};
+use ringsim::plan::{Feature, Plan};
+use ringsim::run::{RunOutcome, catch_panics, exit_code, fault_names, run_plan, shrink_plan};
 use ringsim::scenario::Scenario;
-use ringsim::simulation::FailureClass;
+use ringsim::simulation::{FailureClass, RunFailure};
 use serde_json::{Map, Value, json};
 
 /// Runs simulated ringd clusters with random faults, and checks them
@@ -52,8 +53,16 @@ struct Args {
         help = format!("Disable these kinds of faults, separated by commas: {}", fault_names(DisabledFaults::MAX))
     )]
     without: Vec<String>,
+    #[arg(
+        long,
+        help = format!(
+            "Use exactly these features instead of those that the seed draws, separated by commas: {}",
+            Feature::all().map(Feature::name).collect::<Vec<_>>().join(",")
+        )
+    )]
+    features: Option<String>,
     /// Run the scenarios in these files instead of random runs
-    #[arg(long, num_args = 1.., conflicts_with_all = ["seeds", "seed", "minutes", "seconds", "without"])]
+    #[arg(long, num_args = 1.., conflicts_with_all = ["seeds", "seed", "minutes", "seconds", "without", "features"])]
     script: Vec<PathBuf>,
     /// Continue with the next seed after a failure
     #[arg(long)]
@@ -96,14 +105,22 @@ fn main() -> ExitCode {
     let mut total = Total::default();
     let mut seed = args.seed.unwrap_or(args.from);
     loop {
-        let mut outcome = run(seed, disabled, args.trace);
+        let plan = match args.features.as_ref().map_or_else(|| Ok(Plan::draw(seed)), |names| Plan::parse(seed, names)) {
+            Ok(plan) => plan.with_disabled(disabled),
+            Err(why) => {
+                eprintln!("{why}");
+                return ExitCode::from(64);
+            }
+        };
+
+        let (mut outcome, _) = run_plan(&plan, args.trace);
         if args.trace {
             // With --json, standard output contains only the summary.
             let print = |line: &String| if args.json { eprintln!("{line}") } else { println!("{line}") };
             outcome.trace.iter().for_each(print);
         }
         if let Some(failure) = outcome.failure.clone() {
-            report(&outcome, args.seed.is_none());
+            report(&plan, &failure, args.seed.is_none());
             total.failed(failure.class);
             if args.seed.is_none() && !args.keep_going {
                 total.add(&outcome);
@@ -173,28 +190,28 @@ fn commit() -> String {
 }
 
 /// Prints a failure and the command that repeats it. With `shrinks`, also prints the command of a failing run with
-/// fewer kinds of faults.
-fn report(outcome: &RunOutcome, shrinks: bool) {
-    let Some(failure) = &outcome.failure else { return };
-    let replay = |disabled: DisabledFaults| {
-        let without = if disabled == 0 { String::new() } else { format!(" --without {}", fault_names(disabled)) };
-        format!("ringsim --seed {}{without} --trace", outcome.seed)
-    };
+/// fewer kinds of faults and fewer features.
+fn report(plan: &Plan, failure: &RunFailure, shrinks: bool) {
     eprintln!(
         "seed {} at {:.3} s: {:?}: {}",
-        outcome.seed,
+        plan.seed,
         failure.at as f64 / SECOND as f64,
         failure.class,
         failure.what
     );
-    eprintln!("  commit {}, replay with: {}", commit(), replay(outcome.disabled));
+    eprintln!("  commit {}, replay with: {}", commit(), replay_command(plan));
     if shrinks {
-        let shrunk = shrink(outcome.seed, failure.class, outcome.disabled);
-        if let Some(failure) = &shrunk.failure {
-            eprintln!("  with fewer faults: {}", replay(shrunk.disabled));
+        let shrunk = shrink_plan(plan.clone(), failure.class);
+        if let Some(failure) = run_plan(&shrunk, false).0.failure {
+            eprintln!("  with fewer faults: {}", replay_command(&shrunk));
             eprintln!("  its failure: {}", failure.what);
         }
     }
+}
+
+fn replay_command(plan: &Plan) -> String {
+    let without = if plan.disabled == 0 { String::new() } else { format!(" --without {}", fault_names(plan.disabled)) };
+    format!("ringsim --seed {} --features={}{without} --trace", plan.seed, plan.names())
 }
 
 #[derive(Default)]

@@ -13,6 +13,12 @@ pub enum Mark {
     Erasure,
     /// A member has refused a write because of the quota for its memory.
     FullMemory,
+    /// A member has refused a write during its alarm NOSPACE.
+    FullQuota,
+    /// A member has refused a write because of the quota of a prefix.
+    FullPrefix,
+    /// A process has ended while a member was slow.
+    CrashDuringSickness,
     /// The read of a value has ended after a snapshot from the leader had closed its file.
     LateRead,
     /// A candidate has lost its data, and then voted for another member in the same term.

@@ -42,6 +42,8 @@ pub struct Network {
     pub(crate) rng: Rng,
     /// The duration of each transfer of a snapshot, if a scenario has chosen one.
     pub(crate) transfer_time: Option<Nanos>,
+    /// Whether that time passes in the receiver's check, after the last byte.
+    pub(crate) has_slow_checks: bool,
 }
 
 impl Network {
@@ -51,6 +53,7 @@ impl Network {
             cuts: 0,
             rng: Rng::new(seed, 3),
             transfer_time: None,
+            has_slow_checks: false,
         }
     }
 

@@ -11,6 +11,7 @@ use ringd_core::outcome::ProposalOutcome;
 use ringd_storage::ids::MemberId;
 
 use crate::events::{HostId, MILLI, SECOND, SimEvent};
+use crate::plan::Feature;
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation, member};
 
@@ -45,9 +46,15 @@ struct OperatorTask {
 pub struct Operator {
     task: Option<OperatorTask>,
     requests: u32,
+    /// Decides about full snapshots, in runs that have them.
+    defragments: Option<Rng>,
 }
 
 impl Operator {
+    pub(crate) fn new(seed: u64, defragments: bool) -> Self {
+        Self { defragments: defragments.then(|| Rng::named(seed, Feature::Defragments.name())), ..Self::default() }
+    }
+
     pub fn is_idle(&self) -> bool {
         self.task.is_none()
     }
@@ -131,18 +138,19 @@ impl Simulation {
     }
 
     fn maybe_defragment(&mut self) {
-        if !self.config.defragments || !self.rng.chance(DEFRAGMENT_PPM) {
-            return;
-        }
         let serving = self.serving();
-        if !serving.is_empty() {
-            let host = *self.rng.pick(&serving);
+        let Some(rng) = &mut self.operator.defragments else { return };
+        if rng.chance(DEFRAGMENT_PPM) && !serving.is_empty() {
+            let host = *rng.pick(&serving);
             self.note(host, format_args!("the operator requests a full snapshot"));
-            // No task has a request with the number 0, so the answer is ignored.
-            self.give_input(
-                host,
-                Input::Defragment { token: ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 } },
-            );
+            self.give_input(host, Input::Defragment { token: IGNORED });
+        }
+    }
+
+    /// `ringctl move-leader`, if ringd leads.
+    pub(crate) fn move_leader_to(&mut self, host: HostId, token: ClientToken) {
+        if let Some(leader) = self.leader() {
+            self.give_input(leader, Input::MoveLeader { token, to: self.hosts[usize::from(host)].id });
         }
     }
 
@@ -155,6 +163,7 @@ impl Simulation {
             self.grow();
             self.maybe_defragment();
             self.maybe_erase();
+            self.maybe_resolve_alarm();
         }
 
         if self.operator.task.is_none() {

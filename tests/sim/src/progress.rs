@@ -7,6 +7,7 @@
 
 use ringd_core::disk::log_manager::PlanNotice;
 use ringd_core::input::Input;
+use ringd_core::node::Node;
 use ringd_core::node::admission::Obstacle;
 use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::ids::{MemberId, RaftIndex};
@@ -161,8 +162,10 @@ impl Simulation {
     pub(crate) fn note_refusal(&mut self, host: HostId, why: Obstacle) {
         match why {
             Obstacle::DiskFull => self.check_refusal_for_space(host),
+            Obstacle::OverQuota if self.node(host).is_some_and(Node::is_over_quota) => self.mark(Mark::FullQuota),
             Obstacle::OverQuota => self.mark(Mark::FullMemory),
-            Obstacle::Later | Obstacle::PrefixFull(_) | Obstacle::Corrupt | Obstacle::Overload => {}
+            Obstacle::PrefixFull(_) => self.mark(Mark::FullPrefix),
+            Obstacle::Later | Obstacle::Corrupt | Obstacle::Overload => {}
         }
     }
 

@@ -15,11 +15,8 @@ use ringd_storage::payload::FormatLevel;
 
 use crate::events::{HostId, MILLI, Nanos, SimEvent};
 use crate::marks::Mark;
-use crate::rng::Rng;
 use crate::simulation::{FailureClass, HOSTS_MAX, Simulation};
 
-/// How many runs in a million have `--ringd-rejoin=false`, so that the operator replaces members.
-const MANUAL_PPM: u32 = 150_000;
 /// The pause between rounds of questions, and before a rejected stream is opened again.
 const PAUSE: Nanos = 100 * MILLI;
 
@@ -36,8 +33,8 @@ pub(crate) struct Rejoins {
 }
 
 impl Rejoins {
-    pub fn draw(seed: u64) -> Self {
-        Self { is_on: !Rng::new(seed, 1100).chance(MANUAL_PPM), ..Self::default() }
+    pub fn new(is_on: bool) -> Self {
+        Self { is_on, ..Self::default() }
     }
 }
 

@@ -6,6 +6,8 @@
 use rand_core::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
+use crate::check::digest;
+
 #[derive(Clone, Debug)]
 pub struct Rng(Xoshiro256PlusPlus);
 
@@ -13,6 +15,11 @@ impl Rng {
     pub fn new(seed: u64, stream: u64) -> Self {
         // The odd constant spreads neighbouring stream numbers over all seeds. `seed_from_u64` mixes the bits further.
         Self(Xoshiro256PlusPlus::seed_from_u64(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+    }
+
+    /// The stream of a feature or a setting. Unlike numbers, names need no list to stay distinct.
+    pub(crate) fn named(seed: u64, name: &str) -> Self {
+        Self::new(seed, digest(&[name.as_bytes()]))
     }
 
     pub fn bits(&mut self) -> u64 {

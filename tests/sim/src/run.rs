@@ -1,5 +1,5 @@
 //! Runs one seed: a period with faults, then a period in which the cluster must recover, then the final checks. Also
-//! shrinks failures to the faults that they need.
+//! shrinks failures to the faults and features that they need.
 //!
 //! Safety is checked all the time, and so is the progress that `progress.rs` describes.
 
@@ -14,6 +14,7 @@ use crate::check::digest;
 use crate::config::{DisabledFaults, FAULT_KINDS, FaultKind, RunConfig};
 use crate::events::{HostId, MILLI, Nanos, SECOND};
 use crate::marks::Mark;
+use crate::plan::{Feature, Plan};
 use crate::sickness::Case;
 use crate::simulation::{FailureClass, RunFailure, Simulation};
 
@@ -63,10 +64,15 @@ pub fn catch_panics() {
 
 /// Runs one seed without the given kinds of faults.
 pub fn run(seed: u64, disabled: DisabledFaults, traced: bool) -> RunOutcome {
-    match Case::draw(seed) {
-        Some(case) => run_with_sickness(seed, case, traced),
-        None => run_to_end(&mut Simulation::new(seed, RunConfig::draw(seed, disabled), traced), disabled),
-    }
+    run_plan(&Plan::draw(seed).with_disabled(disabled), traced).0
+}
+
+/// Also returns the states that the run has reached.
+#[doc(hidden)]
+pub fn run_plan(plan: &Plan, traced: bool) -> (RunOutcome, BTreeSet<Mark>) {
+    let mut sim = Simulation::with_plan(plan.clone(), RunConfig::of(plan), traced);
+    sim.sickness.case = Case::measured_in(plan);
+    (run_to_end(&mut sim), sim.marks)
 }
 
 /// Runs one seed with slow members instead of random faults.
@@ -74,17 +80,10 @@ pub fn run(seed: u64, disabled: DisabledFaults, traced: bool) -> RunOutcome {
 pub fn run_with_sickness(seed: u64, case: Case, traced: bool) -> RunOutcome {
     let mut sim = Simulation::new(seed, case.config(seed), traced);
     sim.sickness.case = Some(case);
-    run_to_end(&mut sim, 0)
+    run_to_end(&mut sim)
 }
 
-/// Runs one seed with all its faults. Also returns the states that the run has reached.
-#[doc(hidden)]
-pub fn run_with_marks(seed: u64) -> (RunOutcome, BTreeSet<Mark>) {
-    let mut sim = Simulation::new(seed, RunConfig::draw(seed, 0), false);
-    (run_to_end(&mut sim, 0), sim.marks)
-}
-
-fn run_to_end(sim: &mut Simulation, disabled: DisabledFaults) -> RunOutcome {
+fn run_to_end(sim: &mut Simulation) -> RunOutcome {
     let result = panic::catch_unwind(AssertUnwindSafe(|| run_phases(sim)));
     if result.is_err() {
         let what = PANIC.with(|last| last.borrow_mut().take()).unwrap_or_default();
@@ -93,7 +92,7 @@ fn run_to_end(sim: &mut Simulation, disabled: DisabledFaults) -> RunOutcome {
     }
     RunOutcome {
         seed: sim.seed,
-        disabled,
+        disabled: sim.plan.disabled,
         failure: sim.failure.take(),
         simulated: sim.now,
         counts: sim.counts,
@@ -106,10 +105,16 @@ fn run_to_end(sim: &mut Simulation, disabled: DisabledFaults) -> RunOutcome {
 }
 
 fn run_phases(sim: &mut Simulation) {
-    match sim.sickness.case {
-        Some(case) => sim.run_case(case),
-        None => sim.run_until(sim.config.fault_period),
+    let features = sim.plan.names();
+    sim.note(0, format_args!("features: {features}"));
+
+    if let Some(case) = sim.sickness.case {
+        sim.run_case(case);
     }
+    if let Some(rng) = sim.plan.stream(Feature::SlowMember) {
+        sim.run_with_symptom(rng);
+    }
+    sim.run_until(sim.config.fault_period);
     sim.heal();
     let healed_at = sim.now;
     sim.run_until(healed_at + LOAD_AFTER_FAULTS);
@@ -276,18 +281,34 @@ impl Simulation {
 /// Disables each kind of fault without which the run still fails in the same class. Returns the traced run with the
 /// remaining kinds.
 pub fn shrink(seed: u64, class: FailureClass, disabled: DisabledFaults) -> RunOutcome {
-    let mut best = disabled;
-    for kind in FAULT_KINDS {
-        let tried = best | 1 << kind.index();
-        if tried == best || Case::draw(seed).is_some() {
-            continue;
-        }
-        let outcome = run(seed, tried, false);
-        if outcome.failure.is_some_and(|failure| failure.class == class) {
+    run_plan(&without_needless_faults(Plan::draw(seed).with_disabled(disabled), class), true).0
+}
+
+/// Removes each kind of fault and each feature without which the run still fails in the same class.
+#[doc(hidden)]
+pub fn shrink_plan(plan: Plan, class: FailureClass) -> Plan {
+    let mut best = without_needless_faults(plan, class);
+    for feature in Feature::all() {
+        let tried = best.without(feature);
+        if tried != best && fails_in(&tried, class) {
             best = tried;
         }
     }
-    run(seed, best, true)
+    best
+}
+
+fn without_needless_faults(mut best: Plan, class: FailureClass) -> Plan {
+    for kind in FAULT_KINDS {
+        let tried = best.with_disabled(best.disabled | 1 << kind.index());
+        if tried != best && (!best.has_fault(kind) || fails_in(&tried, class)) {
+            best = tried;
+        }
+    }
+    best
+}
+
+fn fails_in(plan: &Plan, class: FailureClass) -> bool {
+    run_plan(plan, false).0.failure.is_some_and(|failure| failure.class == class)
 }
 
 /// The names of these kinds of faults, separated by commas.
@@ -321,7 +342,7 @@ mod tests {
     }
 
     fn class(mut sim: Simulation) -> Option<FailureClass> {
-        run_to_end(&mut sim, 0).failure.map(|failure| failure.class)
+        run_to_end(&mut sim).failure.map(|failure| failure.class)
     }
 
     #[test]

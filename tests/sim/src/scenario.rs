@@ -10,6 +10,7 @@ use ringd_core::cluster::membership::{Member, MemberChange};
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::node::admission::ClientWrite;
+use ringd_core::state::quota::{PrefixQuota, Quotas};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
@@ -37,8 +38,10 @@ const FILL_UP_VALUE_BYTES: usize = 1000;
 /// `fill-up` fails after this many writes. A segment has room for 250 of them.
 const FILL_UP_WRITES_MAX: u32 = 1000;
 const SEED: u64 = 7;
+const V2_REQUESTS: [&str; 6] = ["put", "delete", "post", "refresh", "get", "quorum-get"];
+const V3_REQUESTS: [&str; 7] = ["v3-put", "v3-touch", "v3-delete", "v3-get", "compact", "defragment", "disarm"];
 /// The states for which `expect` waits.
-const HOST_STATES: [&str; 12] = [
+const HOST_STATES: [&str; 13] = [
     "blocked",
     "campaigns",
     "corrupt",
@@ -50,6 +53,7 @@ const HOST_STATES: [&str; 12] = [
     "may-have-forgotten",
     "learner",
     "log-cut",
+    "no-space",
     "snapshot",
 ];
 
@@ -176,6 +180,19 @@ fn word(words: &[String], at: usize) -> Result<&str, String> {
     words.get(at).map(String::as_str).ok_or_else(|| "a word is missing".to_owned())
 }
 
+fn quotas(words: &[String]) -> Result<Quotas, String> {
+    let of_prefix =
+        |at: usize| Ok(PrefixQuota { prefix: word(words, at + 1)?.to_owned(), bytes: number(word(words, at + 2)?)? });
+    Ok(Quotas {
+        state_bytes: option(words, "quota").map_or(Ok(u64::MAX), number)?,
+        prefixes: (0..words.len())
+            .filter(|at| words[*at] == "prefix-quota")
+            .map(of_prefix)
+            .collect::<Result<_, String>>()?,
+        ..Quotas::default()
+    })
+}
+
 fn expect_equal(found: &str, expected: Option<&str>) -> Result<(), String> {
     if found == expected.unwrap_or("ok") { Ok(()) } else { Err(format!("the answer is {found}")) }
 }
@@ -209,6 +226,8 @@ impl ScenarioRunner {
         };
         runner.sim.rejoins.is_on = !words.iter().any(|word| word == "no-rejoin");
         runner.sim.network.transfer_time = transfer_time.map(duration).transpose()?;
+        runner.sim.network.has_slow_checks = words.iter().any(|word| word == "slow-check");
+        runner.sim.quotas.limits = quotas(words)?;
         if words[0] == "cluster" {
             runner.settle()?;
             let leader = runner.host("leader")?;
@@ -263,8 +282,12 @@ impl ScenarioRunner {
                 self.host_names.insert(word(words, 1)?.to_owned(), host);
                 Ok(())
             }
-            "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" | "v3-put" | "v3-touch" | "v3-get"
-            | "compact" | "defragment" => {
+            "move-leader" => {
+                let token = self.next_token();
+                self.sim.move_leader_to(self.host(word(words, 1)?)?, token);
+                self.expect_response(token.seq, expected)
+            }
+            step if V2_REQUESTS.contains(&step) || V3_REQUESTS.contains(&step) => {
                 let request = self.send(words)?;
                 self.expect_response(request, expected)
             }
@@ -422,7 +445,7 @@ impl ScenarioRunner {
             self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
             return Ok(token.seq);
         }
-        if matches!(words[0].as_str(), "v3-put" | "v3-touch" | "v3-get" | "compact" | "defragment") {
+        if V3_REQUESTS.contains(&words[0].as_str()) {
             return self.send_v3(host, token, words).map(|()| token.seq);
         }
 
@@ -456,8 +479,7 @@ impl ScenarioRunner {
                     prev_index: EtcdIndex::ZERO,
                     expires_at: ttl.map(|ttl| UnixNanos::new(wall.get() + ttl)),
                 };
-                let process = self.sim.hosts[at].process.as_mut().expect("a running process");
-                if process.admit_write(path.len() + write.value.len(), ClientWrite::V2(&write)).is_ok() {
+                if self.sim.admit_write(host, token, ClientWrite::V2(&write), path.len() + write.value.len()).is_ok() {
                     self.sim.give_input(host, Input::Propose { token, command: Command::Keys(write) });
                 } else {
                     self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
@@ -637,6 +659,7 @@ fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
         "may-have-forgotten" => process.node.may_have_forgotten(),
         "blocked" => process.node.is_blocked(),
         "corrupt" => process.node.alarms().is_on(AlarmKind::Corrupt),
+        "no-space" => process.node.is_over_quota(),
         "learner" => process.node.is_learner(),
         "log-cut" => process.cut,
         "snapshot" => {

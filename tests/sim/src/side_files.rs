@@ -10,8 +10,8 @@ use ringd_storage::change_index::DIRECTORY_NAME;
 use ringd_storage::io::medium::{Medium as _, StoredFile as _};
 use ringd_storage::io::memory::MemoryMedium;
 
-use crate::config::{FIRST_VARIED_SEED, RunConfig};
 use crate::events::{HostId, Nanos, SECOND};
+use crate::plan::{Feature, Plan};
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation};
 
@@ -19,7 +19,6 @@ use crate::simulation::{HOSTS_MAX, Simulation};
 const INDEX_TICKS: u64 = 20;
 const INDEX_BYTES_PER_ENTRY: u64 = 100;
 
-#[derive(Default)]
 pub(crate) struct SideFiles {
     /// The time in which the archives take no files. `None` if the members have no archives.
     archive_outage: Option<Range<Nanos>>,
@@ -36,19 +35,17 @@ struct HostFiles {
 }
 
 impl SideFiles {
-    pub(crate) fn draw(seed: u64, config: &RunConfig) -> Self {
-        if seed < FIRST_VARIED_SEED || config.replaces_etcd {
-            return Self::default();
-        }
-
-        let mut rng = Rng::new(seed, 1200);
-        let begin = rng.below(20 * SECOND);
-        // An archive that is full stays so after the faults have ended.
-        let end = if rng.chance(500_000) { Nanos::MAX } else { begin + rng.below(30 * SECOND) };
+    pub(crate) fn draw(plan: &Plan) -> Self {
+        let draw_outage = |mut rng: Rng| {
+            let begin = rng.below(20 * SECOND);
+            // An archive that is full stays so after the faults have ended.
+            let end = if rng.chance(500_000) { Nanos::MAX } else { begin + rng.below(30 * SECOND) };
+            begin..end
+        };
         Self {
-            archive_outage: rng.chance(300_000).then_some(begin..end),
-            has_index: rng.chance(300_000),
-            ..Self::default()
+            archive_outage: plan.stream(Feature::Archive).map(draw_outage),
+            has_index: !plan.has(Feature::NoIndex),
+            hosts: Default::default(),
         }
     }
 }

@@ -35,8 +35,10 @@ use crate::lost_disks::LostDisks;
 use crate::marks::Mark;
 use crate::network::Network;
 use crate::operator::Operator;
+use crate::plan::{Feature, Plan};
 use crate::probes::Probes;
 use crate::progress::Progress;
+use crate::quotas::QuotaState;
 use crate::rejoin::{Rejoins, StartStep};
 use crate::rng::Rng;
 use crate::scenario::ScenarioInbox;
@@ -93,6 +95,7 @@ pub struct Checkers {
 pub struct Simulation {
     pub seed: u64,
     pub config: RunConfig,
+    pub(crate) plan: Plan,
     pub now: Nanos,
     pub(crate) queue: EventQueue,
     pub hosts: Vec<Host>,
@@ -109,6 +112,7 @@ pub struct Simulation {
     pub(crate) replacement: Option<Replacement>,
     pub(crate) secrets: Secrets,
     pub(crate) side_files: SideFiles,
+    pub(crate) quotas: QuotaState,
     pub(crate) progress: Progress,
     pub(crate) failovers: Failovers,
     pub(crate) sickness: Sickness,
@@ -165,6 +169,12 @@ pub(crate) fn member(id: u64) -> Member {
 impl Simulation {
     /// Plans the start of all hosts, clients and faults.
     pub fn new(seed: u64, config: RunConfig, traced: bool) -> Self {
+        Self::with_plan(Plan::bare(seed), config, traced)
+    }
+
+    /// Like [`Self::new`], with the features that `config` has no fields for.
+    pub(crate) fn with_plan(plan: Plan, config: RunConfig, traced: bool) -> Self {
+        let seed = plan.seed;
         let mut rng = Rng::new(seed, 1);
         let initial: Vec<Member> = (1..=u64::from(config.members)).map(member).collect();
         let fault_rngs = FAULT_KINDS.iter().map(|kind| Rng::new(seed, 3000 + kind.index() as u64)).collect();
@@ -179,13 +189,14 @@ impl Simulation {
             probes: Probes::new(seed),
             v2_clients: (0..config.v2_clients).map(|number| V2Client::new(seed, number)).collect(),
             v2_watchers: (0..config.v2_watchers).map(|number| V2Watcher::new(seed, number)).collect(),
-            v3_clients: (0..config.v3_clients).map(|number| V3Client::new(seed, number)).collect(),
-            operator: Operator::default(),
-            rejoins: Rejoins::draw(seed),
+            v3_clients: (0..config.v3_clients).map(|number| V3Client::of(&plan, number)).collect(),
+            operator: Operator::new(seed, config.defragments),
+            rejoins: Rejoins::new(!plan.has(Feature::NoRejoin)),
             lost_disks: LostDisks::new(seed),
             replacement: config.replaces_etcd.then(|| Replacement::new(seed, config.members, config.fault_period)),
-            secrets: Secrets::default(),
-            side_files: SideFiles::draw(seed, &config),
+            secrets: Secrets::new(seed),
+            side_files: SideFiles::draw(&plan),
+            quotas: QuotaState::draw(&plan, config.value_bytes),
             progress: Progress::default(),
             failovers: Failovers::default(),
             sickness: Sickness::default(),
@@ -212,13 +223,14 @@ impl Simulation {
             steps: 0,
             rng: Rng::new(seed, 2),
             config,
+            plan,
         };
         for member in &initial {
             let config = sim.host_config(if sim.config.replaces_etcd { Vec::new() } else { initial.clone() });
             sim.add_host(member.id, config, &mut rng);
         }
-        if let Some(memory) = sim.config.small_memory(seed) {
-            sim.hosts[0].config.memory = memory;
+        if let Some(first) = sim.hosts.first_mut() {
+            first.config.memory = sim.config.first_memory(&sim.plan);
         }
         for host in 0..sim.hosts.len() {
             let at = rng.below(200 * MILLI);
@@ -438,6 +450,8 @@ impl Simulation {
                 let notes = self.rejoin_notes(host);
                 let process = self.hosts[at].process.as_mut().expect("the process was started");
                 process.node.set_rejoin_notes(notes, self.rejoins.is_on);
+                process.node.set_hands_over_when_slow(!self.plan.has(Feature::NoHandover));
+                self.set_quotas(host);
                 self.set_takeover_policy(host);
                 self.after_start(host);
             }

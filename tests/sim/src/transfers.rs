@@ -62,7 +62,7 @@ impl Simulation {
             opened => return self.break_transfer(from, to, &message, opened.err()),
         };
         let (takes, is_check_slow) = match self.network.transfer_time {
-            Some(takes) => (takes, false),
+            Some(takes) => (takes, self.network.has_slow_checks),
             None => (self.network.rng.range(MILLI, self.transfer_time_max()), self.network.rng.chance(SLOW_CHECK_PPM)),
         };
         let check_time = if is_check_slow { takes } else { takes / 100 };

@@ -119,6 +119,7 @@ impl Simulation {
         }
         self.check_trial_turn(host);
         self.check_failover(host, effects);
+        self.check_quotas(host, effects);
         self.take_load_responses(effects);
         for message in effects.messages.drain(..) {
             self.send(host, message);

@@ -263,7 +263,6 @@ impl Simulation {
             }
             V2Request::Post => write.method = WriteMethod::Post,
         }
-        let process = self.hosts[at].process.as_mut().expect("the host serves clients");
         if let V2Request::SetWithTtl(_, ttl) | V2Request::Refresh(_, ttl) = &pending.request {
             self.checkers.deadlines.request(path.as_bytes(), pending.value, pending.begun + ttl * MILLI);
         }
@@ -271,7 +270,7 @@ impl Simulation {
             V2Request::Auth(_) => ClientWrite::Auth { can_grow: true },
             _ => ClientWrite::V2(&write),
         };
-        let admission = process.admit_write(path.len() + write.value.len(), checked);
+        let admission = self.admit_write(host, token, checked, path.len() + write.value.len());
         if let Err(why) = admission {
             self.note_refusal(host, why);
         }

@@ -29,6 +29,7 @@ use ringd_storage::payload::v3_auth::By;
 use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
+use crate::plan::{Feature, Plan};
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation, TICK};
 use crate::turn::OBSERVER;
@@ -43,7 +44,7 @@ const PAIRS: u64 = 5;
 const WATCH_BYTES: usize = 200;
 /// A watcher is up to date if its unread events have waited at most this long.
 const WATCH_DELAY_MAX: Nanos = 5 * SECOND;
-/// The same for watchers and streams on a host whose writes may lack memory.
+/// The same for watchers and streams on a host whose writes may lack memory, or have lacked room in the quota.
 const URGENT_DELAY_MAX: Nanos = SECOND - TICK;
 
 pub enum V3ClientEvent {
@@ -207,7 +208,7 @@ impl V3Client {
             number,
             rng,
             host,
-            is_overtaken: seed.is_multiple_of(3),
+            is_overtaken: false,
             last_seq: 0,
             pending: None,
             known: BTreeMap::new(),
@@ -220,6 +221,10 @@ impl V3Client {
             is_caught_up: false,
             current_at: None,
         }
+    }
+
+    pub(crate) fn of(plan: &Plan, number: u16) -> Self {
+        Self { is_overtaken: plan.has(Feature::SlowReaders), ..Self::new(plan.seed, number) }
     }
 
     /// Whether no request is pending and the watcher has read all events.
@@ -476,13 +481,10 @@ impl Simulation {
             }
             return;
         };
-        match process.admit_write(2 * value.len() + 200, ClientWrite::V3(&write)) {
+        match self.admit_write(host, token, ClientWrite::V3(&write), 2 * value.len() + 200) {
             Ok(()) => {
-                pending.arrived = true;
-                let auth = process.node.mvcc().auth();
-                let by = By { user: "root", revision: auth.revision() };
-                let command = if auth.is_enabled() { Command::V3By { by, write } } else { Command::V3(write) };
-                self.give_input(host, Input::Propose { token, command });
+                self.v3_clients[usize::from(number)].pending.as_mut().expect("the request is pending").arrived = true;
+                self.propose_as_root(host, token, write);
             }
             Err(Obstacle::Later) => {
                 self.plan_v3_client_event(number, 20 * MILLI, V3ClientEvent::Arrive(seq));
@@ -493,6 +495,13 @@ impl Simulation {
                 self.send_v3_response(token, V3Response::NotDone);
             }
         }
+    }
+
+    pub(crate) fn propose_as_root(&mut self, host: HostId, token: ClientToken, write: Write<'_>) {
+        let auth = self.node(host).expect("the process is running").mvcc().auth();
+        let by = By { user: "root", revision: auth.revision() };
+        let command = if auth.is_enabled() { Command::V3By { by, write } } else { Command::V3(write) };
+        self.give_input(host, Input::Propose { token, command });
     }
 
     /// Begins a read at the current state of the host, if the token belongs to a v3 client. Returns whether it does.
@@ -527,7 +536,9 @@ impl Simulation {
         let (host, state) = (*host, &mut self.hosts[usize::from(*host)]);
         let Some(process) = state.process.as_mut().filter(|_| state.incarnation == token.generation) else { return };
 
-        let was_limited = state.config.memory != MemoryCapacity::UNLIMITED || Some(*begun) < self.memory_enlarged_at;
+        let was_limited = state.config.memory != MemoryCapacity::UNLIMITED
+            || Some(*begun) < self.memory_enlarged_at
+            || self.quotas.has_lacked_room(host, *begun);
         let may_be_cut = was_limited && self.now - *begun > URGENT_DELAY_MAX;
         let keys_max = 1 + client.rng.below(4) as usize;
         let reply = match Reader::slice(read, process.node.mvcc_mut(), range_for(span, *revision), keys_max) {
@@ -754,7 +765,8 @@ impl Simulation {
     fn continue_v3_watch(&mut self, number: u16, host: HostId, watcher: WatcherId) {
         let is_unlimited = self.hosts[usize::from(host)].config.memory == MemoryCapacity::UNLIMITED;
         let delay_max = |since| {
-            if is_unlimited && Some(since) >= self.memory_enlarged_at { WATCH_DELAY_MAX } else { URGENT_DELAY_MAX }
+            let had_room = Some(since) >= self.memory_enlarged_at && !self.quotas.has_lacked_room(host, since);
+            if is_unlimited && had_room { WATCH_DELAY_MAX } else { URGENT_DELAY_MAX }
         };
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         let client = &mut self.v3_clients[usize::from(number)];

@@ -4,6 +4,7 @@
 pub mod events;
 pub mod linear;
 pub(crate) mod proposals;
+pub(crate) mod quotas;
 pub mod revisions;
 pub mod state;
 pub mod ttl;

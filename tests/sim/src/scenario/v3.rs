@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
+use ringd_core::node::admission::{ClientWrite, Obstacle};
 use ringd_core::outcome::{ProposalFailure, ProposalOutcome};
 use ringd_core::v3::{Body, Response};
-use ringd_storage::payload::command::Command;
-use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
+use ringd_storage::payload::v3::{DeleteRange, KeyRange, Put, Range, Write};
 
 use super::{SCENARIO_SLOT, ScenarioRunner, number, option, text, word};
 use crate::events::HostId;
@@ -23,7 +23,10 @@ impl Simulation {
         let response = match outcome {
             _ if token.slot != SCENARIO_SLOT => return false,
             ProposalOutcome::V3(Ok(Response { body: Body::Txn { succeeded: false, .. }, .. })) => "false".to_owned(),
-            ProposalOutcome::V3(Ok(_)) | ProposalOutcome::Defragmented => "ok".to_owned(),
+            ProposalOutcome::V3(Ok(_))
+            | ProposalOutcome::Defragmented
+            | ProposalOutcome::Alarm(_)
+            | ProposalOutcome::LeaderMoved => "ok".to_owned(),
             ProposalOutcome::V3(Err(rejection)) => format!("{rejection:?}"),
             ProposalOutcome::Failed(ProposalFailure::DamagedValue(_)) => "damaged".to_owned(),
             _ => return false,
@@ -33,29 +36,45 @@ impl Simulation {
     }
 }
 
+fn write_of(words: &[String]) -> Result<Write<'_>, String> {
+    let key = word(words, 2)?.as_bytes();
+    Ok(match words[0].as_str() {
+        "compact" => Write::Compact { revision: number(word(words, 2)?)? as i64 },
+        "v3-touch" => Write::Put(Put { ignore_value: true, ..Put::new(key, b"") }),
+        "v3-delete" => Write::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false }),
+        _ => {
+            let value = word(words, 3)?.as_bytes();
+            match CONDITIONS.iter().find_map(|(name, wanted)| Some((*wanted, option(words, name)?))) {
+                Some((wanted, operand)) => put_if_value(key, value, wanted, operand.as_bytes()),
+                None => Write::Put(Put::new(key, value)),
+            }
+        }
+    })
+}
+
 impl ScenarioRunner {
     /// Sends a request to a host that serves clients.
     pub(super) fn send_v3(&mut self, host: HostId, token: ClientToken, words: &[String]) -> Result<(), String> {
-        let propose = |write| Input::Propose { token, command: Command::V3(write) };
-        let input = match words[0].as_str() {
+        match words[0].as_str() {
             "v3-get" => {
                 let response = self.read_v3(host, word(words, 2)?.as_bytes())?;
                 self.sim.scenario_inbox.answers.insert(token.seq, response);
-                return Ok(());
             }
-            "defragment" => Input::Defragment { token },
-            "compact" => propose(Write::Compact { revision: number(word(words, 2)?)? as i64 }),
-            "v3-touch" => propose(Write::Put(Put { ignore_value: true, ..Put::new(word(words, 2)?.as_bytes(), b"") })),
-            _ => {
-                let (key, value) = (word(words, 2)?.as_bytes(), word(words, 3)?.as_bytes());
-                match CONDITIONS.iter().find_map(|(name, wanted)| Some((*wanted, option(words, name)?))) {
-                    Some((wanted, operand)) => propose(put_if_value(key, value, wanted, operand.as_bytes())),
-                    None => propose(Write::Put(Put::new(key, value))),
-                }
-            }
-        };
-        self.sim.give_input(host, input);
+            "defragment" => self.sim.give_input(host, Input::Defragment { token }),
+            "disarm" => self.sim.disarm(host, token),
+            _ => self.write_v3(host, token, write_of(words)?, words.concat().len()),
+        }
         Ok(())
+    }
+
+    fn write_v3(&mut self, host: HostId, token: ClientToken, write: Write<'_>, bytes: usize) {
+        let answer = match self.sim.admit_write(host, token, ClientWrite::V3(&write), bytes) {
+            Ok(()) => return self.sim.propose_as_root(host, token, write),
+            Err(Obstacle::OverQuota) => "no-space",
+            Err(Obstacle::PrefixFull(_)) => "prefix-full",
+            Err(_) => "not-done",
+        };
+        self.sim.scenario_inbox.answers.insert(token.seq, answer.to_owned());
     }
 
     /// Reads a key from the host's own state.

@@ -1,4 +1,4 @@
-//! Runs in which members are slow, but nothing crashes and no message is lost.
+//! Measured runs, in which members are slow, but nothing crashes and no message is lost. `amid_faults.rs` has the other slow members.
 //!
 //! A steady load (`load.rs`) measures the healthy cluster first. Then a symptom begins (`symptom.rs`), and these checks apply:
 //!
@@ -8,25 +8,24 @@
 //! 4. The others name the sick member with the right cause, and name nobody else.
 //! 5. A member with a dead disk refuses requests. `failover.rs` checks that no healthy member does.
 
+mod amid_faults;
 mod load;
 mod symptom;
 
 use std::collections::BTreeSet;
 
-use ringd_core::input::Input;
 use ringd_storage::ids::MemberId;
 pub use symptom::Symptom;
 
 use crate::config::{FIRST_TAKEOVER_SEED, RunConfig};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND};
 use crate::operator::IGNORED;
+use crate::plan::{Feature, Plan};
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 use load::Load;
 use symptom::Illness;
 
-/// From this seed on, every third run has a [`Case`]. The tests rely on the faults of lower ones.
-const FIRST_SEED: u64 = 100_000;
 const STEP: Nanos = 10 * MILLI;
 /// The time for the first election, and for each change of the leader that a case prepares.
 const SETTLING_TIME: Nanos = 5 * SECOND;
@@ -73,14 +72,14 @@ pub struct Case {
 }
 
 impl Case {
-    pub(crate) fn draw(seed: u64) -> Option<Self> {
-        use Pattern::{All, ChosenLeader, Etcd, Follower, KeptLeader, Leader, Noise, Overload};
-        if seed % FIRST_TAKEOVER_SEED < FIRST_SEED || seed % 3 != 2 {
-            return None;
-        }
+    /// The case that replaces the random faults of a run.
+    pub(crate) fn measured_in(plan: &Plan) -> Option<Self> {
+        Some(Self::draw(&mut plan.stream(Feature::Measured)?, plan.seed >= FIRST_TAKEOVER_SEED))
+    }
 
-        let mut rng = Rng::new(seed, 60_000);
-        let pattern = if seed >= FIRST_TAKEOVER_SEED {
+    fn draw(rng: &mut Rng, is_etcd_sick: bool) -> Self {
+        use Pattern::{All, ChosenLeader, Etcd, Follower, KeptLeader, Leader, Noise, Overload};
+        let pattern = if is_etcd_sick {
             Etcd(rng.chance(500_000))
         } else {
             *rng.pick(&[Leader, Leader, Leader, Leader, Follower, All, Overload, Noise, ChosenLeader, KeptLeader])
@@ -105,7 +104,7 @@ impl Case {
                 *rng.pick(&[delay, loss, stalls])
             }
         };
-        Some(Self { pattern, symptom })
+        Self { pattern, symptom }
     }
 
     pub(crate) fn config(self, seed: u64) -> RunConfig {
@@ -217,23 +216,7 @@ impl Simulation {
 
         let mut felt_at = None;
         for passed in (0..SICK_TIME).step_by(STEP as usize) {
-            let hosts = match pattern {
-                Pattern::All => (0..self.config.members).collect(),
-                Pattern::Overload => self.leader().into_iter().collect(),
-                Pattern::Noise if passed % (3 * SECOND) >= 300 * MILLI => Vec::new(),
-                _ => vec![sick],
-            };
-            self.infect(hosts, passed / STEP);
-
-            match pattern {
-                Pattern::ChosenLeader if passed == SETTLING_TIME => {
-                    let (leader, to) = (self.leader().ok_or("there is no leader")?, self.hosts[usize::from(sick)].id);
-                    self.give_input(leader, Input::MoveLeader { token: IGNORED, to });
-                }
-                Pattern::Etcd(_) if passed == 0 => self.move_etcd_leader_to(sick, self.serving()[0]),
-                _ => {}
-            }
-
+            self.spread(pattern, sick, passed);
             let must_refuse = symptom == Symptom::Syncs(SICK_TIME) && pattern != Pattern::KeptLeader;
             if must_refuse && passed >= REFUSAL_TIME && !self.node(sick).is_some_and(|node| node.is_unavailable()) {
                 return Err("the member with the dead disk accepts requests".to_owned());
@@ -248,6 +231,23 @@ impl Simulation {
             self.step_load();
         }
         felt_at.ok_or_else(|| "the symptom had no effect".to_owned())
+    }
+
+    /// Gives the symptom to the hosts that have it for the next step, and performs the operator's part of the pattern.
+    fn spread(&mut self, pattern: Pattern, sick: HostId, passed: Nanos) {
+        let hosts = match pattern {
+            Pattern::All => (0..self.hosts.len() as HostId).collect(),
+            Pattern::Overload => self.leader().into_iter().collect(),
+            Pattern::Noise if passed % (3 * SECOND) >= 300 * MILLI => Vec::new(),
+            _ => vec![sick],
+        };
+        self.infect(hosts, passed / STEP);
+
+        match pattern {
+            Pattern::ChosenLeader if passed == SETTLING_TIME => self.move_leader_to(sick, IGNORED),
+            Pattern::Etcd(_) if passed == 0 => self.move_etcd_leader_to(sick, self.serving()[0]),
+            _ => {}
+        }
     }
 
     fn highest_term(&self) -> u64 {

@@ -72,7 +72,8 @@ impl Simulation {
             _ => return,
         };
         for &host in illness.hosts.iter().filter(|host| (step + u64::from(**host)) % period == offset) {
-            self.host_faults[usize::from(host)].paused_until = self.now + duration;
+            let paused_until = &mut self.host_faults[usize::from(host)].paused_until;
+            *paused_until = (self.now + duration).max(*paused_until);
         }
     }
 

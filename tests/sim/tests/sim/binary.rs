@@ -37,7 +37,7 @@ fn manual_page_has_flags_and_kinds_of_faults() {
     let output = ringsim(&["--man"]);
     let page = String::from_utf8(output.stdout).expect("UTF-8").replace("\\-", "-");
     assert!(output.status.success() && page.starts_with(".ie"), "{page}");
-    for text in ["--seeds", "--script", "--keep-going", "clock-skew"] {
+    for text in ["--seeds", "--script", "--keep-going", "clock-skew", "small-disks"] {
         assert!(page.contains(text), "{text} is missing: {page}");
     }
 }
@@ -56,6 +56,7 @@ fn trace_shows_events_and_disabled_faults_do_not_happen() {
 fn exit_codes_distinguish_wrong_usage_and_failed_scenarios() {
     assert_eq!(ringsim(&["--sed", "3"]).status.code(), Some(64));
     assert_eq!(ringsim(&["--seed", "2", "--without", "rain"]).status.code(), Some(64));
+    assert_eq!(ringsim(&["--seed", "2", "--features", "rain"]).status.code(), Some(64));
     assert_eq!(ringsim(&["--trace"]).status.code(), Some(64), "--trace requires --seed");
     let watches = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/watches.scenario");
     assert_eq!(ringsim(&["--script", watches]).status.code(), Some(0));

@@ -5,7 +5,8 @@
 
 use ringd_storage::mutation::{FailoverMutation, Mutation, ProgressMutation, RejoinMutation};
 use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
-use ringsim::run::run;
+use ringsim::plan::Plan;
+use ringsim::run::run_plan;
 use ringsim::scenario::Scenario;
 
 const DAMAGED_DISKS: &str = include_str!("../../scenarios/damaged_disks.scenario");
@@ -17,11 +18,15 @@ const REJOINS: &str = include_str!("../../scenarios/rejoins.scenario");
 const SNAPSHOTS: &str = include_str!("../../scenarios/snapshots.scenario");
 const WATCHES: &str = include_str!("../../scenarios/watches.scenario");
 
+const MANY_FEATURES: &str = "archive,comparisons,few-layers,follower-limit,no-index,prefix-quotas,quota,\
+    short-history,values-on-disk,erasures,slow-member,small-disks";
+
 #[derive(Clone, Copy)]
 pub enum Run {
     /// The text of a file, and the name of a scenario in it.
     Scenario(&'static str, &'static str),
-    Seed(u64, DisabledFaults),
+    /// A seed, and the names of all features of the run, so that it never gets a new one.
+    Seed(u64, &'static str, DisabledFaults),
 }
 
 /// A run that fails with a mutation.
@@ -35,28 +40,34 @@ pub struct Detection {
 impl Detection {
     pub fn of(mutation: Mutation) -> Self {
         let scenario = |file, name, text| Self { run: Run::Scenario(file, name), text };
-        let seed = |seed, text| Self { run: Run::Seed(seed, 0), text };
+        let seed = |seed, features, text| Self { run: Run::Seed(seed, features, 0), text };
 
         match mutation {
-            Mutation::AnswerBeforeSync => seed(2, "showed client"),
+            Mutation::AnswerBeforeSync => seed(
+                4,
+                "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth",
+                "showed client",
+            ),
             Mutation::SkipFollowerSync => {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
-            Mutation::DropHardState => seed(2, "after all faults ended"),
+            Mutation::DropHardState => seed(1, "small-disks", "after all faults ended"),
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
-            Mutation::ForgetRefresh => seed(3, "gives another state"),
+            Mutation::ReadWithoutRound => seed(6, MANY_FEATURES, "is not linearizable"),
+            Mutation::ForgetRefresh => {
+                seed(17, "archive,auto-bootstrap,comparisons,few-events,short-log", "gives another state")
+            }
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
-            Mutation::ApplyTwice => seed(2, "has two events"),
+            Mutation::ApplyTwice => seed(1, "small-disks", "has two events"),
             Mutation::VoteAfterForgetting => {
                 scenario(DAMAGED_DISKS, "member_with_an_empty_disk_elects_no_outdated_leader", " votes in term ")
             }
             Mutation::ServeEarly => {
                 scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
             }
-            Mutation::NameBeforeSync => seed(9, "refuses its undamaged disk"),
+            Mutation::NameBeforeSync => seed(6, MANY_FEATURES, "refuses its undamaged disk"),
             Mutation::RetireEarly => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
             }
@@ -64,9 +75,17 @@ impl Detection {
                 scenario(SNAPSHOTS, "deleted_key_stays_deleted_after_merging_layers", "-> missing")
             }
             Mutation::ForgetBase => scenario(SNAPSHOTS, "follower_far_behind_receives_a_snapshot", "has not caught up"),
-            Mutation::ExpireLeaseByWallClock => seed(1, "but should last until"),
+            Mutation::ExpireLeaseByWallClock => seed(
+                4,
+                "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth",
+                "but should last until",
+            ),
             Mutation::RenewWithoutRound => Self {
-                run: Run::Seed(96, !(1 << FaultKind::Pause.index())),
+                run: Run::Seed(
+                    19,
+                    "comparisons,few-layers,follower-limit,no-rejoin,short-history,small-disks",
+                    !(1 << FaultKind::Pause.index()),
+                ),
                 text: "a later answer to a client promised",
             },
             Mutation::CampaignDuringReplay => {
@@ -88,18 +107,38 @@ impl Detection {
                 "full_snapshot_frees_the_files_from_before_a_restart",
                 "removed snapshot files",
             ),
-            Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 19, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 3, "although etcd answers"),
+            Mutation::SkipExchange | Mutation::MirrorNoVote => seed(
+                FIRST_TAKEOVER_SEED,
+                "auto-bootstrap,follower-limit,small-member,values-on-disk",
+                "etcd's directory lacks",
+            ),
+            Mutation::SendAllToEtcd => seed(
+                FIRST_TAKEOVER_SEED + 48,
+                "few-events,few-layers,follower-limit,no-index,quota,short-history,values-on-disk,erasures,slow-readers",
+                "etcd can't read",
+            ),
+            Mutation::TakeOverAtHandover => seed(
+                FIRST_TAKEOVER_SEED + 3,
+                "auto-bootstrap,few-events,follower-limit,prefix-quotas,short-history,short-log,short-turns,values-on-disk,erasures",
+                "although etcd answers",
+            ),
         }
     }
 
     pub fn of_progress(mutation: ProgressMutation) -> Self {
         let second_snapshot = |name| Self { run: Run::Scenario(SNAPSHOTS, name), text: "needs a second snapshot" };
-        let (seed, text) = match mutation {
-            ProgressMutation::DropFollowerEntries => (1003, "needs a second snapshot"),
-            ProgressMutation::KeepWaitingFiles => (1215, "refuses a write for lack of space"),
-            ProgressMutation::CountAbsentMembers => (2810, "although the quorum needs it"),
+        let (seed, features, text) = match mutation {
+            ProgressMutation::DropFollowerEntries => (1, "small-disks", "needs a second snapshot"),
+            ProgressMutation::KeepWaitingFiles => (
+                58,
+                "archive,follower-limit,no-index,short-turns,values-on-disk,slow-member,small-disks",
+                "refuses a write for lack of space",
+            ),
+            ProgressMutation::CountAbsentMembers => (
+                514,
+                "few-events,follower-limit,prefix-quotas,short-history,small-member,values-on-disk,erasures,slow-member,small-disks",
+                "although the quorum needs it",
+            ),
             ProgressMutation::HandOverDuringCatchUp => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
             }
@@ -111,7 +150,7 @@ impl Detection {
                 return Self { run, text: "hasn't caught up after" };
             }
         };
-        Self { run: Run::Seed(seed, 0), text }
+        Self { run: Run::Seed(seed, features, 0), text }
     }
 
     pub const fn of_rejoin(mutation: RejoinMutation) -> Self {
@@ -145,11 +184,15 @@ impl Detection {
         let is_expected = |what: &String| what.contains(self.text);
         match self.run {
             Run::Scenario(file, name) => scenario_in(file, name).run().err().filter(is_expected),
-            Run::Seed(seed, disabled) => {
-                run(seed, disabled, false).failure.map(|failure| failure.what).filter(is_expected)
+            Run::Seed(seed, features, disabled) => {
+                failure_of(&Plan::parse(seed, features).unwrap().with_disabled(disabled)).filter(is_expected)
             }
         }
     }
+}
+
+pub fn failure_of(plan: &Plan) -> Option<String> {
+    run_plan(plan, false).0.failure.map(|failure| failure.what)
 }
 
 fn scenario_in(file: &'static str, name: &str) -> Scenario<'static> {

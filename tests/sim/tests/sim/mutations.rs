@@ -3,13 +3,14 @@
 use std::fmt::Debug;
 
 use ringd_storage::mutation::{FailoverMutation, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on};
-use ringsim::run::{fault_names, run, shrink};
+use ringsim::plan::{Feature, Plan};
+use ringsim::run::{fault_names, run_plan, shrink_plan};
 
 use crate::detections::{Detection, Run};
 
 fn search_hint(mutation: impl Debug) -> String {
     format!(
-        "search for a new seed with `cargo test -p ringsim --test search {mutation:?}`, and store it in detections.rs"
+        "search for a new seed with `cargo test --profile soak -p ringsim --test search {mutation:?}`, and store it in detections.rs"
     )
 }
 
@@ -24,7 +25,7 @@ fn assert_found<M: Copy + Debug>(mutations: &[M], turn_on: fn(Option<M>), detect
         if failure.is_none() {
             let text = detection.text;
             missed.push(match detection.run {
-                Run::Seed(seed, _) => {
+                Run::Seed(seed, ..) => {
                     format!("{mutation:?}: seed {seed} doesn't fail with {text:?}; {}", search_hint(mutation))
                 }
                 Run::Scenario(_, name) => {
@@ -57,18 +58,21 @@ fn all_wrong_repetitions_are_found() {
 }
 
 #[test]
-fn failure_is_shrunk_to_the_faults_it_needs() {
+fn failure_is_shrunk_to_the_faults_and_features_it_needs() {
     let mutation = Mutation::ApplyTwice;
-    let Run::Seed(seed, disabled) = Detection::of(mutation).run else { panic!("{mutation:?} has no seed") };
+    let Run::Seed(seed, features, _) = Detection::of(mutation).run else { panic!("{mutation:?} has no seed") };
+    let needed = Plan::parse(seed, features).unwrap();
+    let plan = Plan::new(seed, needed.features().chain([Feature::NoHandover]));
 
     turn_on(Some(mutation));
-    let failure = run(seed, disabled, false).failure;
+    let failure = run_plan(&plan, false).0.failure;
     let class = failure.unwrap_or_else(|| panic!("seed {seed} doesn't fail; {}", search_hint(mutation))).class;
-    let shrunk = shrink(seed, class, disabled);
+    let shrunk = shrink_plan(plan, class);
+    let (outcome, _) = run_plan(&shrunk, false);
     turn_on(None);
 
-    assert_eq!(shrunk.failure.expect("a failed run").class, class);
-    let disabled = fault_names(shrunk.disabled);
-    assert!(shrunk.disabled.count_ones() >= 10, "a restart is enough, but only these faults are disabled: {disabled}");
-    assert!(!shrunk.trace.is_empty());
+    assert_eq!(outcome.failure.expect("a failed run").class, class);
+    assert!(!shrunk.has(Feature::NoHandover));
+    let disabled = fault_names(outcome.disabled);
+    assert!(outcome.disabled.count_ones() >= 18, "a restart is enough, but only these faults are disabled: {disabled}");
 }

@@ -1,40 +1,42 @@
-//! Searches for the first seed that finds each mutation, and that reaches each mark of `seeds.rs`.
+//! Searches for the first seed that finds each mutation, and that reaches each mark that random runs are meant to reach.
 //!
-//! `cargo test -p ringsim --test search [NAME]` fails if there is none. The ranges have more seeds than are needed, because changes
-//! to ringd change the run of each seed. If a mutation is found much later than usual, a checker has become weaker.
+//! `cargo test --profile soak -p ringsim --test search [NAME]` fails if there is none. The seeds draw their features, as in the soak.
+//! The ranges have more seeds than are needed, because changes to ringd change the run of each seed. If a mutation is found much later
+//! than usual, a checker has become weaker.
 
 mod detections;
 
 use std::ops::Range;
 use std::process::ExitCode;
 
-use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::mutation::{
     CAN_BREAK, FailoverMutation, MUTATIONS, Mutation, ProgressMutation, RejoinMutation, turn_on,
 };
-use ringd_storage::payload::FormatLevel;
-use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind, RunConfig};
+use ringsim::config::{FIRST_TAKEOVER_SEED, FaultKind, RunConfig};
 use ringsim::marks::Mark;
-use ringsim::run::run_with_marks;
+use ringsim::plan::{Feature, Plan};
+use ringsim::run::run_plan;
 
-use detections::{Detection, Run};
+use detections::{Detection, Run, failure_of};
 
+const SEEDS: Range<u64> = 1..5000;
 const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 200;
 
-/// A mark, the seeds that are searched for it, and the condition without which a run can't reach it.
-type MarkSearch = (Mark, Range<u64>, fn(&RunConfig) -> bool);
+/// The condition without which a run can't find a mutation or reach a mark.
+type Condition = fn(&Plan) -> bool;
 
-const MARK_SEARCHES: [MarkSearch; 9] = [
-    (Mark::TwoLostDisks, 1..1000, loses_disks),
-    (Mark::OldDirectory, 1..1000, loses_disks),
-    (Mark::RejectedCopy, 1..1000, loses_disks),
-    (Mark::Upgrade, 1..1000, |config| config.format_level < FormatLevel::CURRENT),
-    (Mark::Erasure, 1..1000, |config| config.erases),
-    (Mark::FullMemory, 1..3000, |config| config.memory != MemoryCapacity::UNLIMITED),
-    // Few seeds reach this state, so the search starts shortly before one that does.
-    (Mark::OutdatedTransfer, 1900..4900, |config| config.lagging_bytes == u64::MAX),
-    (Mark::Takeover, TAKEOVER_SEEDS, |config| config.replaces_etcd),
-    (Mark::SentCheckpoint, TAKEOVER_SEEDS, |config| config.replaces_etcd),
+const MARK_SEARCHES: [(Mark, Range<u64>, Condition); 11] = [
+    (Mark::TwoLostDisks, SEEDS, loses_disks),
+    (Mark::OldDirectory, SEEDS, loses_disks),
+    (Mark::RejectedCopy, SEEDS, loses_disks),
+    (Mark::Upgrade, SEEDS, |plan| plan.has(Feature::Upgrade)),
+    (Mark::Erasure, SEEDS, |plan| plan.has(Feature::Erasures)),
+    (Mark::FullMemory, SEEDS, |plan| plan.has(Feature::SmallMemory)),
+    (Mark::FullQuota, SEEDS, |plan| plan.has(Feature::Quota)),
+    (Mark::FullPrefix, SEEDS, |plan| plan.has(Feature::PrefixQuotas)),
+    (Mark::CrashDuringSickness, SEEDS, |plan| plan.has(Feature::SlowMember)),
+    (Mark::Takeover, TAKEOVER_SEEDS, |_| true),
+    (Mark::SentCheckpoint, TAKEOVER_SEEDS, |_| true),
 ];
 
 /// The seeds that are searched for a mutation. `None` if only its scenario finds it.
@@ -45,12 +47,9 @@ fn seeds(mutation: Mutation) -> Option<Range<u64>> {
         Mutation::AnswerBeforeSync
         | Mutation::ForgetRemoval
         | Mutation::ForgetBase
-        | Mutation::ExpireLeaseByWallClock => 1..101,
-        Mutation::ReadWithoutRound | Mutation::NameBeforeSync | Mutation::RetireEarly => 1..201,
-        // Few seeds find these. The search starts shortly before one that does, which saves minutes.
-        Mutation::RenewWithoutRound => 76..376,
-        Mutation::SkipFollowerSync => 106..506,
-        Mutation::VoteAfterForgetting => 114..514,
+        | Mutation::ExpireLeaseByWallClock => 1..201,
+        Mutation::ReadWithoutRound | Mutation::NameBeforeSync | Mutation::RetireEarly => 1..401,
+        Mutation::RenewWithoutRound | Mutation::SkipFollowerSync | Mutation::VoteAfterForgetting => SEEDS,
         Mutation::SkipExchange | Mutation::MirrorNoVote | Mutation::SendAllToEtcd | Mutation::TakeOverAtHandover => {
             TAKEOVER_SEEDS
         }
@@ -71,46 +70,52 @@ fn find_mutation(mutation: Mutation) -> Option<String> {
     let Some(seeds) = seeds(mutation) else { return stored.failure().map(|_| "its scenario".to_owned()) };
 
     let (disabled, text) = match stored.run {
-        Run::Seed(_, disabled) => (disabled, stored.text),
+        Run::Seed(.., disabled) => (disabled, stored.text),
         // Random runs must find the wrong vote itself, and not only its consequences.
         _ if mutation == Mutation::VoteAfterForgetting => (0, " votes "),
         _ => (0, ""),
     };
-    first_failure(seeds, disabled, text)
+    let is_possible: Condition = if mutation == Mutation::VoteAfterForgetting { loses_disks } else { |_| true };
+    first_failure(plans(seeds, is_possible).map(|plan| plan.with_disabled(disabled)), text)
+}
+
+/// Measured runs take long, and have no faults.
+fn plans(seeds: Range<u64>, is_possible: Condition) -> impl Iterator<Item = Plan> {
+    seeds.map(Plan::draw).filter(|plan| !plan.has(Feature::Measured)).filter(is_possible)
+}
+
+fn describe(plan: &Plan) -> String {
+    format!("seed {} with the features {:?}", plan.seed, plan.names())
 }
 
 /// Describes the first run whose failure has this text.
-fn first_failure(mut seeds: impl Iterator<Item = u64>, disabled: DisabledFaults, text: &'static str) -> Option<String> {
-    seeds.find_map(|seed| {
-        let what = Detection { run: Run::Seed(seed, disabled), text }.failure()?;
-        Some(format!("seed {seed}: {what:.120}"))
+fn first_failure(mut plans: impl Iterator<Item = Plan>, text: &str) -> Option<String> {
+    plans.find_map(|plan| {
+        let what = failure_of(&plan).filter(|what| what.contains(text))?;
+        Some(format!("{}: {what:.120}", describe(&plan)))
     })
 }
 
 /// Like [`find_mutation`].
 fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
     let stored = Detection::of_progress(mutation);
-    let is_possible: fn(RunConfig) -> bool = match mutation {
-        ProgressMutation::DropFollowerEntries => |config| config.lagging_bytes == u64::MAX,
-        ProgressMutation::KeepWaitingFiles => |config| config.disk_bytes.is_some(),
-        // One of three members is small, and the others have no limit for values.
-        ProgressMutation::CountAbsentMembers => |config| {
-            config.members == 3
-                && config.memory != MemoryCapacity::UNLIMITED
-                && config.memory.values == MemoryCapacity::UNLIMITED.values
-        },
+    let is_possible: Condition = match mutation {
+        ProgressMutation::DropFollowerEntries => |plan| !plan.has(Feature::FollowerLimit),
+        ProgressMutation::KeepWaitingFiles => |plan| plan.has(Feature::SmallDisks) && plan.has(Feature::Archive),
+        ProgressMutation::CountAbsentMembers => {
+            |plan| plan.has(Feature::SmallMember) && !plan.has(Feature::SmallMemory) && RunConfig::of(plan).members == 3
+        }
         ProgressMutation::HandOverDuringCatchUp
         | ProgressMutation::ReserveTwoSnapshots
         | ProgressMutation::DiscardSnapshot => {
             return stored.failure().map(|_| "its scenario".to_owned());
         }
     };
-    let text = stored.text;
-    first_failure((1000..10_000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))), 0, text)
+    first_failure(plans(1..20_000, is_possible), stored.text)
 }
 
-fn loses_disks(config: &RunConfig) -> bool {
-    config.members >= 3 && config.fault_interval(FaultKind::DiskReplaced) > 0
+fn loses_disks(plan: &Plan) -> bool {
+    plan.has_fault(FaultKind::DiskReplaced) && RunConfig::of(plan).members >= 3
 }
 
 /// Like [`find_mutation`].
@@ -120,7 +125,7 @@ fn find_unsafe_rejoin(mutation: RejoinMutation) -> Option<String> {
         RejoinMutation::AcceptOldDirectory => "serves with an old directory",
         _ => Detection::of_rejoin(mutation).text,
     };
-    first_failure((1..2000).filter(|seed| loses_disks(&RunConfig::draw(*seed, 0))), 0, text)
+    first_failure(plans(SEEDS, loses_disks), text)
 }
 
 /// Like [`find_mutation`].
@@ -129,12 +134,11 @@ fn find_wrong_repetition(mutation: FailoverMutation) -> Option<String> {
         FailoverMutation::IgnoreNumbers => "after a later one",
         _ => Detection::of_failover(mutation).text,
     };
-    first_failure(1..1000, 0, text)
+    first_failure(plans(SEEDS, |_| true), text)
 }
 
-fn find_mark((mark, seeds, is_possible): MarkSearch) -> Option<String> {
-    let mut seeds = seeds.filter(|seed| is_possible(&RunConfig::draw(*seed, 0)));
-    seeds.find(|seed| run_with_marks(*seed).1.contains(&mark)).map(|seed| format!("seed {seed}"))
+fn find_mark(mark: Mark, mut plans: impl Iterator<Item = Plan>) -> Option<String> {
+    plans.find(|plan| run_plan(plan, false).1.contains(&mark)).as_ref().map(describe)
 }
 
 fn main() -> ExitCode {
@@ -174,8 +178,8 @@ fn main() -> ExitCode {
         search(format!("{mutation:?}"), &|| find_wrong_repetition(mutation));
     }
     FailoverMutation::turn_on(None);
-    for mark in MARK_SEARCHES {
-        search(format!("{:?}", mark.0), &|| find_mark(mark.clone()));
+    for (mark, seeds, is_possible) in MARK_SEARCHES {
+        search(format!("{mark:?}"), &|| find_mark(mark, plans(seeds.clone(), is_possible)));
     }
 
     if results.is_empty() {

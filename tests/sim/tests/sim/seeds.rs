@@ -1,81 +1,92 @@
-//! Runs a few fixed seeds, each of which must still reach the state that it stands for. The soak tries new seeds.
+//! Runs a few fixed seeds, each of which must still reach the states that it stands for. The soak tries new seeds.
+//!
+//! Each run names its features, so that a new feature doesn't change it.
 
 use ringsim::config::{FAULT_KINDS, FIRST_TAKEOVER_SEED};
 use ringsim::marks::Mark;
-use ringsim::run::{run, run_with_marks};
+use ringsim::plan::{Feature, Plan};
+use ringsim::run::{RunOutcome, run, run_plan};
 
-/// Asserts that each seed succeeds and has the mark.
-fn assert_reached(mark: Mark, seeds: &[u64]) {
-    for &seed in seeds {
-        let (outcome, marks) = run_with_marks(seed);
-        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
-        assert!(
-            marks.contains(&mark),
-            "seed {seed} doesn't reach {mark:?}; search for a new seed with `cargo test -p ringsim --test search {mark:?}`"
-        );
+/// A seed, its features, and the marks that it must reach.
+type FixedRun = (u64, &'static str, &'static [Mark]);
+
+const UPGRADE: &str = "no-rejoin,short-turns,small-member,values-on-disk,defragments,upgrade";
+
+const RUNS: [FixedRun; 9] = [
+    (4, "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth", &[]),
+    (
+        6,
+        "archive,comparisons,few-layers,follower-limit,no-index,prefix-quotas,quota,short-history,values-on-disk,erasures,\
+         slow-member,small-disks",
+        &[Mark::Erasure, Mark::FullQuota, Mark::FullPrefix, Mark::CrashDuringSickness],
+    ),
+    (13, "few-layers,prefix-quotas,short-history,small-memory", &[Mark::FullMemory, Mark::RejectedCopy]),
+    (17, "archive,auto-bootstrap,comparisons,few-events,short-log", &[Mark::OldDirectory]),
+    (26, "few-events,prefix-quotas,slow-readers", &[Mark::TwoLostDisks]),
+    (24, "short-log,values-on-disk", &[]),
+    // From format levels 1, 2 and 6.
+    (7, UPGRADE, &[Mark::Upgrade]),
+    (12, UPGRADE, &[Mark::Upgrade]),
+    (9, UPGRADE, &[Mark::Upgrade]),
+];
+
+const TAKEOVER_RUNS: [FixedRun; 2] = [
+    (
+        FIRST_TAKEOVER_SEED + 1,
+        "archive,auto-bootstrap,comparisons,few-events,few-layers,no-rejoin,prefix-quotas,short-history,short-log,short-turns,\
+         small-member,values-on-disk,defragments,slow-member",
+        &[Mark::Takeover],
+    ),
+    (
+        FIRST_TAKEOVER_SEED + 6,
+        "archive,auto-bootstrap,few-events,few-layers,no-index,short-history,short-turns,slow-readers",
+        &[Mark::SentCheckpoint],
+    ),
+];
+
+fn assert_reached((seed, features, wanted): FixedRun) -> RunOutcome {
+    let (outcome, marks) = run_plan(&Plan::parse(seed, features).unwrap(), false);
+    assert!(outcome.failure.is_none(), "ringsim --seed {seed} --features={features} --trace: {:?}", outcome.failure);
+
+    for mark in wanted {
+        let search = format!("cargo test --profile soak -p ringsim --test search {mark:?}");
+        assert!(marks.contains(mark), "seed {seed} doesn't reach {mark:?}; search for a new seed with `{search}`");
     }
+    outcome
 }
 
 #[test]
-fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
-    let mut counts = [0; FAULT_KINDS.len()];
-    for seed in [1, 2, 5, 7, 8, 10, 12, 108] {
-        let outcome = run(seed, 0, false);
-        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
-        counts.iter_mut().zip(outcome.counts).for_each(|(sum, count)| *sum += count);
-    }
+fn fixed_seeds_reach_their_marks_and_have_every_kind_of_fault() {
+    let outcomes = RUNS.map(assert_reached);
 
-    let missing: Vec<_> = FAULT_KINDS.iter().filter(|kind| counts[kind.index()] == 0).collect();
+    let is_missing = |index: usize| outcomes.iter().all(|outcome| outcome.counts[index] == 0);
+    let missing: Vec<_> = FAULT_KINDS.iter().filter(|kind| is_missing(kind.index())).collect();
     assert!(missing.is_empty(), "add seeds with these faults, which `ringsim --seed N --json` counts: {missing:?}");
 }
 
 #[test]
-fn members_are_upgraded_under_faults() {
-    // From format levels 1, 2 and 6.
-    assert_reached(Mark::Upgrade, &[12, 61, 75]);
-}
-
-#[test]
-fn the_history_is_erased_under_faults() {
-    // Without and with a retention of the history.
-    assert_reached(Mark::Erasure, &[47, 14]);
-}
-
-#[test]
-fn the_memory_is_full_under_faults() {
-    // In the second run, the limit ends while two hosts are down.
-    assert_reached(Mark::FullMemory, &[1002, 99_003_705]);
-}
-
-#[test]
-fn members_rejoin_under_faults() {
-    assert_reached(Mark::TwoLostDisks, &[62]);
-    assert_reached(Mark::OldDirectory, &[47]);
-    assert_reached(Mark::RejectedCopy, &[22]);
+fn fixed_seeds_have_every_feature() {
+    let plans = RUNS.map(|(seed, features, _)| Plan::parse(seed, features).unwrap());
+    let missing: Vec<_> = Feature::all().filter(|feature| plans.iter().all(|plan| !plan.has(*feature))).collect();
+    assert_eq!(missing, [Feature::Measured], "`sickness.rs` has the measured runs");
 }
 
 #[test]
 fn etcd_is_replaced_under_faults() {
-    assert_reached(Mark::Takeover, &[1, 6].map(|offset| FIRST_TAKEOVER_SEED + offset));
-    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED]);
-}
-
-#[test]
-fn a_slow_watcher_loses_its_events_just_before_the_memory_is_enlarged() {
-    let outcome = run(FIRST_TAKEOVER_SEED + 109_001_705, 0, false);
-    assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
-}
-
-#[test]
-fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
-    assert_reached(Mark::OutdatedTransfer, &[1968]);
+    for fixed in TAKEOVER_RUNS {
+        assert_reached(fixed);
+    }
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    let hashes = [1, 8, FIRST_TAKEOVER_SEED + 1].map(|seed| {
+    let hashes = [1, 17, FIRST_TAKEOVER_SEED + 1].map(|seed| {
+        let first = run(seed, 0, false);
+        // No other feature takes part in this run, so it would be the same without any that are added later.
+        let (second, _) = run_plan(&Plan::parse(seed, &Plan::draw(seed).names()).unwrap(), false);
         // Tracing changes `trace_hash`, but must change nothing else.
-        let (first, second, traced) = (run(seed, 0, false), run(seed, 0, false), run(seed, 0, true));
+        let traced = run(seed, 0, true);
+
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!((first.steps, first.operations, first.counts), (second.steps, second.operations, second.counts));
         assert_eq!((first.steps, first.operations, first.counts), (traced.steps, traced.operations, traced.counts));
