@@ -34,8 +34,8 @@ pub(crate) struct Failovers {
     healthy_ticks: [u64; HOSTS_MAX],
     /// The host, the token and the sequence number of each write of an impatient client, by client and request.
     impatient: BTreeMap<(u16, u32), (HostId, ClientToken, u64)>,
-    /// The writes whose answers reach no client.
-    abandoned: BTreeSet<ClientToken>,
+    /// The requests that may fail at a healthy member: writes whose answers reach no client, and moves of the leadership.
+    may_fail: BTreeSet<ClientToken>,
 }
 
 impl Simulation {
@@ -69,8 +69,16 @@ impl Simulation {
         let Some(node) = self.node(host).filter(|node| node.proposals_settled().0 <= seq) else { return };
         let (member, term) = (node.config().id.get(), node.term().get());
         self.failovers.proposals.abandons((member, seq), term);
-        self.failovers.abandoned.insert(token);
+        self.failovers.may_fail.insert(token);
         self.give_input(host, Input::Abandon { token });
+    }
+
+    /// `ringctl move-leader`, if ringd leads. It times out unless its target can win an election, however healthy the leader is.
+    pub(crate) fn move_leader_to(&mut self, host: HostId, token: ClientToken) {
+        if let Some(leader) = self.leader() {
+            self.failovers.may_fail.insert(token);
+            self.give_input(leader, Input::MoveLeader { token, to: self.hosts[usize::from(host)].id });
+        }
     }
 
     /// Lets the other hosts see that the streams of this one have ended.
@@ -150,7 +158,7 @@ impl Simulation {
     pub(crate) fn check_failover(&mut self, host: HostId, effects: &Effects) {
         let at = usize::from(host);
         let node = &self.hosts[at].process.as_ref().expect("the process is running").node;
-        let Failovers { proposals, first_seq, healthy_ticks, abandoned, .. } = &mut self.failovers;
+        let Failovers { proposals, first_seq, healthy_ticks, may_fail, .. } = &mut self.failovers;
 
         let is_numbered = node.format_level() >= FormatLevel::LEVEL_7;
         proposals.proposes((self.hosts[at].id.get(), first_seq[at]), node.proposals_settled().1, is_numbered);
@@ -163,7 +171,7 @@ impl Simulation {
 
         let has_failed = |ProposalResponse { token, outcome }: &ProposalResponse| {
             matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed))
-                && !abandoned.contains(token)
+                && !may_fail.contains(token)
         };
         // Requests expire at the tick after their timeout.
         let is_healthy = healthy_ticks[at] > node.config().request_timeout_ticks + 1;

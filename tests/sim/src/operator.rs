@@ -147,13 +147,6 @@ impl Simulation {
         }
     }
 
-    /// `ringctl move-leader`, if ringd leads.
-    pub(crate) fn move_leader_to(&mut self, host: HostId, token: ClientToken) {
-        if let Some(leader) = self.leader() {
-            self.give_input(leader, Input::MoveLeader { token, to: self.hosts[usize::from(host)].id });
-        }
-    }
-
     /// Starts to replace a member whose disk was refused, if there is no other task. Sends the request of the task, and
     /// repeats the request if there is no answer.
     pub(crate) fn operate(&mut self) {

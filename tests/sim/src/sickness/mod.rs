@@ -14,6 +14,7 @@ mod symptom;
 
 use std::collections::BTreeSet;
 
+use ringd_core::event::ClientToken;
 use ringd_storage::ids::MemberId;
 pub use symptom::Symptom;
 
@@ -35,6 +36,8 @@ const SICK_TIME: Nanos = 20 * SECOND;
 const REACTION_TIME: Nanos = 5 * SECOND;
 const REFUSAL_TIME: Nanos = 3 * SECOND;
 const SLOWDOWN_MAX: u64 = 4;
+/// The token of `move-leader`. It differs from that of the operator's other requests, which must not fail.
+const MOVE: ClientToken = ClientToken { generation: 1, ..IGNORED };
 
 /// Who has the symptom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,7 +247,7 @@ impl Simulation {
         self.infect(hosts, passed / STEP);
 
         match pattern {
-            Pattern::ChosenLeader if passed == SETTLING_TIME => self.move_leader_to(sick, IGNORED),
+            Pattern::ChosenLeader if passed == SETTLING_TIME => self.move_leader_to(sick, MOVE),
             Pattern::Etcd(_) if passed == 0 => self.move_etcd_leader_to(sick, self.serving()[0]),
             _ => {}
         }
