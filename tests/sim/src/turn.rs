@@ -332,8 +332,9 @@ impl Simulation {
         }
         if let Some(Symptom::Syncs(delay)) = self.symptom_of(host) {
             takes += delay;
+            self.note_standstill(host, self.now + takes);
         }
-        let end = (self.now + takes).max(host_faults.stuck_until);
+        let end = (self.now + takes).max(self.host_faults[at].stuck_until);
         self.queue.plan(end, SimEvent::SyncStep(host, incarnation));
     }
 
@@ -382,6 +383,7 @@ impl Simulation {
             let mut takes = self.rng.range(MILLI, 30 * MILLI);
             if let Some(Symptom::FileJobs(delay)) = self.symptom_of(host) {
                 takes += delay;
+                self.note_standstill(host, self.now + takes);
             }
             self.queue.plan(self.now + takes, SimEvent::FileWork(host, incarnation));
         } else if !process.disk_check_planned {
