@@ -332,3 +332,23 @@ fn a_transfer_is_given_up_when_the_entries_after_it_are_gone() {
     snapshot(&mut cluster, 40);
     assert_eq!(cluster.nodes[0].transfer_obstacle(&offer(&done)), Some("the log no longer has the entries after it"));
 }
+
+#[test]
+fn an_answer_without_an_index_ends_the_leadership_after_a_compaction() {
+    let mut cluster = TestCluster::with_leader(3);
+    for seq in 0..100 {
+        cluster.put(0, seq, "/k", "v", None);
+    }
+    cluster.run();
+    let (_, done) = capture(&mut cluster.nodes[0]);
+    cluster.input(0, Input::SnapshotStored { index: done.index });
+    cluster.run();
+
+    // This is how a former candidate answers the heartbeats of an earlier term.
+    let term = cluster.nodes[0].term().get() + 1;
+    let answer =
+        PeerMessage { msg_type: MessageType::MsgAppendResponse, from: 2, to: 1, term, ..PeerMessage::default() };
+    cluster.input(0, Input::PeerUnreachable { member: MemberId::new(2) });
+    cluster.input(0, Input::Peer(answer));
+    assert!(!cluster.nodes[0].is_leader());
+}

@@ -103,6 +103,14 @@ impl Replica {
             .is_some_and(|progress| !self.can_send(RaftIndex::new(progress.matched.max(progress.pending_snapshot) + 1)))
     }
 
+    /// Whether an acknowledgement is older than the snapshot that its sender has received since. raft-rs would go back to that entry,
+    /// and send another snapshot. A follower with a stalled disk sends its acknowledgements that late.
+    pub(super) fn is_before_snapshot(&self, member: u64, acknowledged: u64) -> bool {
+        let progress = self.raw.raft.prs().get(member).filter(|progress| progress.state == ProgressState::Probe);
+        let next = acknowledged + 1;
+        self.is_leader() && next < self.first_to_send() && progress.is_some_and(|progress| next < progress.next_idx)
+    }
+
     /// Whether the memory or the WAL has the entries from `next` on.
     fn can_send(&self, next: RaftIndex) -> bool {
         next.get() >= self.first_to_send()

@@ -61,8 +61,12 @@ impl Replica {
 
         match kind {
             MessageType::MsgAppend => validate_entries(message),
+            MessageType::MsgAppendResponse if message.reject => Ok(()),
             MessageType::MsgAppendResponse => {
-                require(message.reject || message.index <= raft.raft_log.last_index(), MessageRejection::Untimely)
+                require(message.index <= raft.raft_log.last_index(), MessageRejection::Untimely)?;
+                // An answer from a later term acknowledges nothing, and must end this leadership.
+                let is_outdated = message.term == raft.term && self.is_before_snapshot(message.from, message.index);
+                require(!is_outdated, MessageRejection::Untimely)
             }
             // A member that joins may not know its leader as a member yet.
             MessageType::MsgPropose if Stamp::of(message).and(Reply::of(message)).is_some() => Ok(()),
