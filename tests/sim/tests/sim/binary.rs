@@ -17,7 +17,8 @@ fn json(args: &[&str]) -> Value {
 
 #[test]
 fn json_summary_counts_every_kind_of_fault_and_has_the_same_hash_for_the_same_seed() {
-    let (first, second) = (json(&["--seed", "2", "--json"]), json(&["--seed", "2", "--json"]));
+    let (first, second) =
+        (json(&["--seed", "17", "--features=", "--json"]), json(&["--seed", "17", "--features=", "--json"]));
     assert_eq!(first["trace_hash"], second["trace_hash"]);
     assert_eq!(first["trace_hash"].as_str().expect("a string").len(), 16);
     assert_eq!(first["faults"], second["faults"]);
@@ -27,7 +28,7 @@ fn json_summary_counts_every_kind_of_fault_and_has_the_same_hash_for_the_same_se
     for key in ["seeds", "simulated_seconds", "operations", "failures"] {
         assert!(first[key].is_u64(), "{key}");
     }
-    let several = json(&["--seeds", "2", "--from", "1", "--json"]);
+    let several = json(&["--seeds", "2", "--from", "4", "--features=", "--json"]);
     assert_eq!((&several["seeds"], &several["failures"]), (&2.into(), &0.into()));
     assert_eq!(several["trace_hash"], Value::Null);
 }
@@ -44,10 +45,10 @@ fn manual_page_has_flags_and_kinds_of_faults() {
 
 #[test]
 fn trace_shows_events_and_disabled_faults_do_not_happen() {
-    let output = ringsim(&["--seed", "2", "--trace"]);
+    let output = ringsim(&["--seed", "17", "--features=", "--trace"]);
     let trace = String::from_utf8(output.stdout).expect("UTF-8");
     assert!(trace.contains("all faults end") && trace.contains("BecameLeader"), "{trace:.2000}");
-    let summary = json(&["--seed", "2", "--without", "kill,power-cut", "--json"]);
+    let summary = json(&["--seed", "17", "--features=", "--without", "kill,power-cut", "--json"]);
     assert_eq!(summary["faults"]["kill"], 0);
     assert_eq!(summary["faults"]["power-cut"], 0);
 }
