@@ -64,5 +64,6 @@ pub const NOT_DRAWN: &[(&str, &str)] = &[
     ("ringd-takeover", "a round with etcd has `manual` until the step TakeOver"),
     ("ringd-allow-old-etcd", "it only matters with auth in a trial, whose rejections the model lacks"),
     ("ringd-skip-unreadable-entries", "it may drop acknowledged writes"),
+    ("ringd-coop-taskrun", "it has no effect"),
     ("ringd-dns-server", "it only matters for --discovery-srv"),
 ];
