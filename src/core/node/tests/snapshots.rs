@@ -303,17 +303,20 @@ fn the_end_of_an_earlier_transfer_does_not_count_for_the_current_one() {
     }
 }
 
+/// Ends the transfer of [`with_transfer`], and waits for the next one.
+fn ticks_until_next_transfer(cluster: &mut TestCluster, ok: bool) -> Option<u32> {
+    let earlier = cluster.snapshots;
+    cluster.input(0, Input::SnapshotSent { to: MemberId::new(3), ok });
+    (1..1000).find(|_| {
+        cluster.tick(1);
+        cluster.snapshots > earlier
+    })
+}
+
 #[test]
 fn the_pause_after_a_failed_transfer_grows_until_one_succeeds() {
     let (mut cluster, _) = with_transfer();
-    let mut ticks_until_next = |ok| {
-        let earlier = cluster.snapshots;
-        cluster.input(0, Input::SnapshotSent { to: MemberId::new(3), ok });
-        (1..1000).find(|_| {
-            cluster.tick(1);
-            cluster.snapshots > earlier
-        })
-    };
+    let mut ticks_until_next = |ok| ticks_until_next_transfer(&mut cluster, ok);
     assert_eq!([false; 7].map(&mut ticks_until_next), [5, 10, 20, 40, 80, 160, 160].map(Some));
 
     // The follower hasn't got the snapshot after all.
@@ -331,6 +334,16 @@ fn a_transfer_is_given_up_when_the_entries_after_it_are_gone() {
     cluster.put(0, 100, "/large", &"v".repeat(20_000), None);
     snapshot(&mut cluster, 40);
     assert_eq!(cluster.nodes[0].transfer_obstacle(&offer(&done)), Some("the log no longer has the entries after it"));
+}
+
+#[test]
+fn earlier_failures_do_not_lengthen_the_pause_after_a_transfer_that_was_given_up() {
+    let (mut cluster, _) = with_transfer();
+    assert_eq!([false; 3].map(|ok| ticks_until_next_transfer(&mut cluster, ok)), [5, 10, 20].map(Some));
+
+    cluster.put(0, 100, "/large", &"v".repeat(20_000), None);
+    snapshot(&mut cluster, 40);
+    assert_eq!(ticks_until_next_transfer(&mut cluster, false), Some(5));
 }
 
 #[test]

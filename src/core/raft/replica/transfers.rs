@@ -24,7 +24,8 @@ pub(super) struct Pause {
 impl Replica {
     /// Begins the pause after a failed transfer, or forgets the earlier failures.
     pub(super) fn note_transfer(&mut self, to: MemberId, ok: bool) {
-        let earlier = self.transfer_pauses.remove(&to.get());
+        // A transfer that the writes have outrun has worked until then.
+        let earlier = self.transfer_pauses.remove(&to.get()).filter(|_| !self.has_dropped(to.get()));
         if !ok && self.knows(to.get()) {
             let ticks = earlier.map_or(FIRST_PAUSE_TICKS, |pause| PAUSE_TICKS_MAX.min(2 * pause.ticks));
             self.transfer_pauses.insert(to.get(), Pause { ticks, until: self.ticks + ticks });
