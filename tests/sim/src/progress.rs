@@ -97,10 +97,9 @@ impl Simulation {
             let Some(process) = &self.hosts[usize::from(host)].process else { return !faults.removed };
             let is_stalled = process.sync_duration(self.now).is_some_and(|lasts| lasts >= LONG_STALL);
             let is_cut_off = hosts.clone().any(|other| self.network.is_cut(host, other));
-            let may_be_full = self.now < self.progress.hosts[usize::from(host)].may_be_full_until;
             is_stalled
                 || is_cut_off
-                || may_be_full
+                || self.may_be_full(host)
                 || self.is_paused(host)
                 || faults.removed
                 || process.node.is_blocked()
@@ -125,7 +124,13 @@ impl Simulation {
     fn check_catch_up_time(&mut self, host: HostId) {
         let node_of =
             |host: HostId| &self.hosts[usize::from(host)].process.as_ref().expect("the process is running").node;
-        let (applied, committed) = (node_of(host).applied(), self.leader().map(|leader| node_of(leader).committed()));
+        let leader = self.leader().map(node_of);
+        if leader.is_some_and(|leader| leader.members().is_removed(self.hosts[usize::from(host)].id)) {
+            // The leader sends no further entries.
+            return self.permit_snapshot(host);
+        }
+
+        let (applied, committed) = (node_of(host).applied(), leader.map(Node::committed));
         let (receiver, limit) = (self.hosts[usize::from(host)].incarnation, self.transfer_time_max() + CATCH_UP_TIME);
         let transfer = self.progress.hosts[usize::from(host)].transfer.as_mut();
         let Some(transfer) = transfer.filter(|transfer| transfer.receiver == receiver) else { return };
@@ -151,6 +156,10 @@ impl Simulation {
         }
     }
 
+    pub(crate) fn may_be_full(&self, host: HostId) -> bool {
+        self.now < self.progress.hosts[usize::from(host)].may_be_full_until
+    }
+
     /// Extends the permission for refusals by a time in which the host can't free any space.
     pub(crate) fn note_standstill(&mut self, host: HostId, until: Nanos) {
         let progress = &mut self.progress.hosts[usize::from(host)];
@@ -172,7 +181,7 @@ impl Simulation {
     /// Check 1.
     fn check_refusal_for_space(&mut self, host: HostId) {
         self.note_disk_size(host);
-        if self.now >= self.progress.hosts[usize::from(host)].may_be_full_until {
+        if !self.may_be_full(host) {
             let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
             let what = format!(
                 "host {host} refuses a write for lack of space, but its disk is large enough: {:?}",
@@ -272,9 +281,8 @@ impl Simulation {
             let PlanNotice::FollowerDropped { member, .. } = notice else { continue };
 
             self.note_disk_size(host);
-            let may_be_full = self.now < self.progress.hosts[usize::from(host)].may_be_full_until;
             let is_outrun = log_bytes > self.promised_log_bytes(state_bytes);
-            if let Some(follower) = self.host_of(member).filter(|_| may_be_full || is_outrun) {
+            if let Some(follower) = self.host_of(member).filter(|_| self.may_be_full(host) || is_outrun) {
                 self.permit_snapshot(follower);
             }
         }

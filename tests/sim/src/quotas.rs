@@ -47,7 +47,7 @@ struct Process {
     checker: QuotaChecker<(ClientToken, u64)>,
     /// Since when each write has had to wait.
     waiting: BTreeMap<ClientToken, Nanos>,
-    /// When the quota has last left no room for a write.
+    /// When the quota or the disk has last left no room for a write.
     lacked_room_at: Option<Nanos>,
 }
 
@@ -123,6 +123,7 @@ impl Simulation {
         bytes: usize,
     ) -> Verdict {
         let at = usize::from(host);
+        let may_be_full = self.may_be_full(host);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
         let verdict = process.node.admit_write(&mut process.log, write, bytes);
 
@@ -140,7 +141,7 @@ impl Simulation {
             Err(Obstacle::PrefixFull(position)) => own.checker.refuses_for_prefix(demands.prefixes[position]),
             Err(_) => Ok(()),
         };
-        if verdict == Err(Obstacle::Later) && demands.state.quota < u64::MAX {
+        if verdict == Err(Obstacle::Later) && (demands.state.quota < u64::MAX || may_be_full) {
             own.lacked_room_at = Some(self.now);
         }
 
@@ -165,10 +166,11 @@ impl Simulation {
     /// Checks the alarm after a turn.
     pub(crate) fn check_quotas(&mut self, host: HostId, effects: &Effects) {
         let at = usize::from(host);
-        let node = &self.hosts[at].process.as_ref().expect("the process is running").node;
+        let process = self.hosts[at].process.as_ref().expect("the process is running");
+        let node = &process.node;
         let own = &mut self.quotas.processes[at];
         own.checker.retain_writes(|(token, _)| effects.answers.iter().all(|answer| answer.token != *token));
-        if node.is_over_quota() {
+        if node.is_over_quota() || process.log.is_full() {
             own.lacked_room_at = Some(self.now);
         }
 

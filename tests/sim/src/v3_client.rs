@@ -44,7 +44,7 @@ const PAIRS: u64 = 5;
 const WATCH_BYTES: usize = 200;
 /// A watcher is up to date if its unread events have waited at most this long.
 const WATCH_DELAY_MAX: Nanos = 5 * SECOND;
-/// The same for watchers and streams on a host whose writes may lack memory, or have lacked room in the quota.
+/// The same for watchers and streams on a host whose writes may lack memory, or have lacked room in the quota or on the disk.
 const URGENT_DELAY_MAX: Nanos = SECOND - TICK;
 
 pub enum V3ClientEvent {
