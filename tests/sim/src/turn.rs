@@ -10,7 +10,6 @@ use ringd_core::effects::Notice;
 use ringd_core::event::{ComparisonResult, WatchEvent};
 use ringd_core::input::Input;
 use ringd_core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
-use ringd_core::raft::message::MessageRejection;
 use ringd_core::state::machine::Machine;
 use ringd_core::state::state_hash::items_of;
 use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
@@ -283,8 +282,7 @@ impl Simulation {
                 self.host_faults[at].removed = true;
                 self.break_watches(host);
             }
-            // A removed member may not know of its removal yet.
-            Notice::MessageRefused { from, why } if *why != MessageRejection::Stranger => {
+            Notice::MessageRefused { from, why } => {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
