@@ -560,10 +560,7 @@ impl Node {
 
     /// Reports changes since the last turn.
     fn report_changes(&mut self, effects: &mut Effects) {
-        // A removed member sends requests until it learns of its removal.
-        if let Some((from, why)) = self.shared.replica.take_rejected()
-            && !self.shared.machine.members.is_removed(from)
-        {
+        if let Some((from, why)) = self.shared.replica.take_rejected() {
             effects.notices.push(Notice::MessageRefused { from, why });
         }
         if let Some(count) = self.shared.replica.take_dropped() {

@@ -39,7 +39,8 @@ pub enum MessageRejection {
     IndexLeaps(RaftIndex),
     #[error("it contains an entry that can't be decoded")]
     Unreadable,
-    /// A request to the leader from a member that the leader doesn't know.
+    /// A request to the leader from a member that the recipient doesn't know. Never logged, because the sender may not have learned of
+    /// its removal yet, and the recipient may still replay its log.
     #[error("the sender is not a member of this cluster")]
     Stranger,
     #[error("its sender or its recipient is wrong")]
@@ -59,7 +60,7 @@ pub struct Rejections {
 impl Rejections {
     /// Stores a rejection, unless another one waits to be logged.
     pub fn keep(&mut self, from: MemberId, rejection: MessageRejection) {
-        if rejection != MessageRejection::Untimely {
+        if !matches!(rejection, MessageRejection::Untimely | MessageRejection::Stranger) {
             self.next.get_or_insert((from, rejection));
         }
     }

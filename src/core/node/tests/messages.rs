@@ -46,19 +46,6 @@ fn invalid_entries_do_not_enter_the_log() {
 }
 
 #[test]
-fn a_late_request_of_a_removed_member_is_not_reported() {
-    let mut cluster = TestCluster::of_three();
-    cluster.change(0, 1, MemberChange::Remove(MemberId::new(3)));
-    cluster.run();
-    assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
-
-    cluster.input(0, Input::Peer(message(MessageType::MsgReadIndex, 3, 0)));
-    cluster.run();
-    let notices = &cluster.effects[0].notices;
-    assert!(!notices.iter().any(|notice| matches!(notice, Notice::MessageRefused { .. })), "{notices:?}");
-}
-
-#[test]
 fn a_number_is_taken_once_even_if_a_message_has_it_again() {
     let mut cluster = TestCluster::with_leader(3);
     let log_end = |cluster: &TestCluster| cluster.nodes[0].standing(MemberId::new(2)).last_index.get();
@@ -79,14 +66,16 @@ fn a_number_is_taken_once_even_if_a_message_has_it_again() {
 }
 
 #[test]
-fn proposals_from_non_members_are_rejected() {
+fn requests_of_unknown_members_are_dropped_without_a_warning() {
     let expire = |from| {
         let mut data = Vec::new();
         let id = ProposalId { origin: MemberId::new(from), seq: 1 };
         Proposal { id, at: UnixNanos::ZERO, command: Command::Expire { limit: 0 } }.encode_into(&mut data);
         proposal(from, &data)
     };
-    assert_eq!(rejection(expire(77)), Some(MessageRejection::Stranger));
+    assert_eq!(rejection(expire(77)), None);
+    assert_eq!(rejection(message(MessageType::MsgReadIndex, 77, 0)), None);
+
     let mut cluster = TestCluster::with_leader(3);
     let before = cluster.nodes[0].committed();
     cluster.input(0, Input::Peer(expire(2)));
