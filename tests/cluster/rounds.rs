@@ -1,6 +1,7 @@
 //! The fixed rounds of [the swarm test](super::swarm). Together they have each step that needs no earlier release.
 
 use super::swarm::plan::{Data, Plan, Profile};
+use super::swarm::round::Outcome;
 use super::swarm::run_round;
 use super::swarm::steps::Needs;
 use super::swarm::steps::Step::{self, *};
@@ -18,8 +19,11 @@ fn plain(steps: &[Step]) -> Plan {
     Plan { voters: 3, profile: Profile::Defaults, data: Data::Nothing, has_auth: false, is_on_disk: false, ..drawn }
 }
 
-fn run(plan: &Plan) {
-    assert_eq!(run_round(plan).steps, plan.steps, "a step was impossible");
+fn run(plan: &Plan) -> Outcome {
+    let outcome = run_round(plan);
+    assert_eq!(outcome.steps, plan.steps, "a step was impossible");
+    assert!(outcome.model.compacted > 0, "no compaction has succeeded");
+    outcome
 }
 
 #[test]
@@ -29,7 +33,8 @@ fn with_default_settings() {
 
 #[test]
 fn with_lost_disks_and_frequent_snapshots() {
-    run(&Plan { flags: &["--snapshot-count=5", "--snapshot-catchup-entries=5"], ..plain(REPAIRS) });
+    let outcome = run(&Plan { flags: &["--snapshot-count=5", "--snapshot-catchup-entries=5"], ..plain(REPAIRS) });
+    assert!(outcome.logs.iter().any(|log| !log.installed.is_empty()), "no member has received a snapshot");
 }
 
 #[test]

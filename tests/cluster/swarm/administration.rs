@@ -91,23 +91,26 @@ impl Operator {
         }
         self.unharmed().into_iter().for_each(|member| self.hosts.follow_log(member));
 
-        let response = self.request("an erasure", |operator, connection| {
+        self.request("an erasure", |operator, connection| {
             let token =
                 connection.token.as_ref().map_or_else(String::new, |token| format!("Authorization: {token}\r\n"));
             let mut client = Client::connect(operator.hosts.clients.members[connection.member], TIMEOUT).ok()?;
             client.try_send(format!("DELETE /history?before=now HTTP/1.1\r\nHost: localhost\r\n{token}\r\n")).ok()?;
-            Some(client.try_receive(false).ok())
+
+            // The response waits until all reachable members have finished.
+            let Ok(response) = client.try_receive(false) else { return Some(()) };
+            operator.note(&format!("  at m{}: {} {}", connection.member, response.status, response.text()));
+            (response.status == 200).then_some(())
         });
-        self.note(&format!("  {:?}", response.map(|response| (response.status, response.text()))));
         Some(())
     }
 
     /// Lets a member write a full snapshot, without waiting for its end.
     pub fn defragment(&mut self) -> Option<()> {
         self.request("a defragmentation", |operator, connection| {
-            let result = connection.call_method::<HeadOnly>(Method::Defragment, &(), TIMEOUT);
-            operator.note(&format!("  at m{}: {:?}", connection.member, result.map(|result| result.map(drop))));
-            Some(())
+            let result = connection.exchange(Method::Defragment, &[], TIMEOUT).map(|result| result.map(drop));
+            operator.note(&format!("  at m{}: {result:?}", connection.member));
+            result.unwrap_or(Ok(())).ok()
         });
         Some(())
     }

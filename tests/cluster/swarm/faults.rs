@@ -14,6 +14,7 @@ use super::history::Request;
 use super::hosts::Hosts;
 use super::operator::Operator;
 use super::record::Cause;
+use super::relay::Relay;
 use crate::cluster::common::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 
 /// The most bits that each relay flips during one fault.
@@ -182,7 +183,13 @@ impl Operator {
 
     /// Damages the TLS records between members.
     pub fn flip_bits(&mut self) -> Option<()> {
+        self.target(|operator, member| !operator.others(member).is_empty())?;
+        self.end(|fault| matches!(fault, Fault::FlippedBits));
+
+        let flipped = |operator: &Self| operator.hosts.relays.iter().map(Relay::flipped).sum::<u32>();
+        let before = flipped(self);
         self.hosts.relays.iter().for_each(|relay| relay.allow_flips(FLIPS_PER_FAULT));
+        self.insist("a flipped bit", |operator| (flipped(operator) > before).then_some(()));
         self.add(Fault::FlippedBits);
         Some(())
     }

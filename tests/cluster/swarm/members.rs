@@ -91,15 +91,17 @@ impl Operator {
         Some(list.members.iter().find(|found| found.peer_urls.contains(url)).map(|found| found.id))
     }
 
-    /// Asks the leader to hand over to any other member, which may have a fault.
+    /// Asks the leader to hand over to any other member, which may have a fault at first.
     pub fn move_leader(&mut self) -> Option<()> {
         let leader = self.insist("a leader", |operator| operator.leader());
         let to = self.choose(&self.others(leader))?;
         let target_id = self.request("a member's ID", |operator, connection| operator.id_of(connection, to)?);
 
-        let result =
-            self.hosts.clients.connect(leader).and_then(|connection| connection.call(&MoveLeaderRequest { target_id }));
-        self.note(&format!("  m{leader} hands over to m{to}: {:?}", result.map(|result| result.map(drop))));
+        self.note(&format!("  m{leader} hands over to m{to}"));
+        self.insist("the handover", |operator| {
+            let connection = operator.hosts.clients.connect(operator.leader()?)?;
+            connection.call(&MoveLeaderRequest { target_id })?.ok()
+        });
         Some(())
     }
 }

@@ -11,7 +11,7 @@ use super::random::Random;
 /// The average number of bytes between two flipped bits.
 const BYTES_PER_FLIP: u64 = 2 << 20;
 /// Each read counts for this many more bytes, so that handshakes and short messages are damaged, too.
-const BYTES_PER_READ: u64 = 2 << 10;
+const BYTES_PER_READ: u64 = 8 << 10;
 
 #[derive(Default)]
 struct State {
