@@ -84,18 +84,18 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Blocks. `file` returns the file with a number.
+    /// Blocks. `file` returns the file with a number. An extent that can't be read has no content.
     pub(super) fn read<'f, F: StoredFile + 'f>(versions: Vec<KeyValue>, file: impl Fn(u32) -> &'f F) -> Self {
         let read = |extent: Extent| {
             let mut content = vec![0; extent.length];
-            let length = file(extent.file).read_at(&mut content, extent.offset).ok()?;
+            let length = file(extent.file).read_at(&mut content, extent.offset).unwrap_or(0);
             content.truncate(length);
 
             // The page cache would have a second copy.
             file(extent.file).forget_cached_range(extent.offset, extent.length as u64);
-            Some((extent, content))
+            (extent, content)
         };
-        Self { extents: Extent::cover(&versions).into_iter().filter_map(read).collect(), versions }
+        Self { extents: Extent::cover(&versions).into_iter().map(read).collect(), versions }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -122,5 +122,27 @@ impl Batch {
         if self.is_empty() {
             self.versions = Vec::new();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::EtcdIndex;
+    use ringd_storage::io::medium::{Access, Medium as _};
+    use ringd_storage::io::memory::MemoryMedium;
+    use ringd_storage::payload::detached::ValueLocation;
+
+    use super::*;
+
+    /// Only `load_some` drops the versions, which keep their file open, and it isn't called for an empty batch.
+    #[test]
+    fn a_batch_that_cannot_be_read_is_not_empty() {
+        let (medium, value) = (MemoryMedium::new(), vec![7; 100]);
+        let version = KeyValue::of_node(b"/key", EtcdIndex::new(1), ValueLocation::new(0, 0, &value));
+        medium.put_file("values", value);
+        assert!(medium.fail_reads("values", 0..1));
+        let file = medium.open("values", Access::Read).unwrap();
+
+        assert!(!Batch::read(vec![version], |_| &file).is_empty());
     }
 }
