@@ -256,6 +256,27 @@ fn an_old_directory_does_not_vote() {
 }
 
 #[test]
+fn an_old_directory_that_knows_no_members_is_replaced() {
+    let mut cluster = three(&[]);
+    let (data_dir, volume) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("volume"));
+    cluster.destroy(0);
+    start(&mut cluster, 0);
+    // The new log stays empty for two election timeouts.
+    cluster.wait_for_log(0, "INFO recovered");
+    cluster.kill(0);
+    fs::rename(&data_dir, &volume).expect("a rename");
+
+    start(&mut cluster, 0);
+    cluster.wait_for_log(0, VOTES_AGAIN);
+    cluster.destroy(0);
+    fs::rename(&volume, &data_dir).expect("a rename");
+
+    start(&mut cluster, 0);
+    cluster.wait_for_log(0, "is outdated");
+    assert!(has(&cluster, 0, "old"));
+}
+
+#[test]
 fn a_member_that_has_missed_a_rejoin_hears_of_it_from_the_others() {
     let mut cluster = with_key(Cluster::new(5, &[]).with_elections().started());
     cluster.stop(4);

@@ -148,6 +148,9 @@ async fn serve(
         }
     }
 
+    // Also after an objection: only the response to its own call tells this member that its log is outdated.
+    book::introduce(streams, handshake.from, &handshake.peer_urls);
+
     // The caller finds the same objection in the response, but only believes a response with a proof.
     let Ok(input) = admit() else { return finish(stream, &out).await };
 
@@ -155,7 +158,6 @@ async fn serve(
     // Set without an `await` after the last check, so that a second snapshot is rejected from here on.
     let _receiving = (handshake.purpose != StreamPurpose::Messages).then(|| Receiving::begin(streams));
     stream.watch_peer(SILENCE_LIMIT);
-    book::introduce(streams, handshake.from, &handshake.peer_urls);
     if let Some(peer) = streams.member.peers.get(handshake.from) {
         peer.wake.notify();
     }
