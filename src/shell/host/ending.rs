@@ -8,12 +8,20 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 use signal_hook::iterator::Signals;
 
+const STOP_SIGNALS: [i32; 2] = [SIGTERM, SIGINT];
+
 static FLUSH_LOG: OnceLock<fn()> = OnceLock::new();
+/// The last signal that has asked for a stop, or 0.
+static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
+/// Once this is set, a signal ends the process at once, because the new program would know nothing of it.
+static IS_RESTARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Sets the function that flushes log messages, which must return within a limited time. Only the first call has an effect.
 pub fn flush_log_with(flush: fn()) {
@@ -35,9 +43,17 @@ pub fn die(message: &str) -> ! {
 
 /// Logs a warning, and runs the program again with the same process ID and arguments. For the data directory and for clients,
 /// this has the effect of a crash and a restart. The version stays the same, even if an upgrade has replaced the file.
+///
+/// A process that was asked to stop ends instead.
 pub fn restart(message: &str) -> ! {
     tracing::warn!("{message}");
     flush_log();
+
+    IS_RESTARTING.store(true, Ordering::SeqCst);
+    if let Ok(signal @ 1..) = i32::try_from(RECEIVED.load(Ordering::SeqCst)) {
+        tracing::info!("received signal {signal} before the restart");
+        end_by(signal);
+    }
 
     // The name selects the program in the image, and the format of the log.
     let name = std::env::args_os().next().unwrap_or_default();
@@ -66,7 +82,12 @@ pub fn restore_name() {
 /// # Errors
 /// The signal handlers can't be installed.
 pub fn stop_signal() -> io::Result<impl Future<Output = i32>> {
-    let mut signals = Signals::new([SIGTERM, SIGINT])?;
+    let mut signals = Signals::new(STOP_SIGNALS)?;
+    for signal in STOP_SIGNALS {
+        flag::register_usize(signal, Arc::clone(&RECEIVED), signal.unsigned_abs() as usize)?;
+        flag::register_conditional_default(signal, Arc::clone(&IS_RESTARTING))?;
+    }
+
     let (sender, receiver) = futures_channel::oneshot::channel();
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut arrived = signals.forever();
@@ -98,7 +119,29 @@ pub fn end_by(signal: i32) -> ! {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
     use super::*;
+
+    /// The program of the tests runs this test once more. A file shows that it hasn't restarted yet.
+    #[test]
+    fn a_process_that_was_asked_to_stop_does_not_restart() {
+        const FILE: &str = "BEFORE_RESTART";
+        if let Some(file) = std::env::var_os(FILE) {
+            if std::fs::remove_file(file).is_ok() {
+                let _stop = stop_signal().unwrap();
+                signal_hook::low_level::raise(SIGTERM).unwrap();
+                restart("the member was added again");
+            }
+            return;
+        }
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        let output = command.arg("asked_to_stop_does_not_restart").env(FILE, file.path()).output().unwrap();
+
+        assert_eq!(output.status.signal(), Some(SIGTERM), "{output:?}");
+    }
 
     /// The program of the tests runs this test twice more: to remove its own file and restart, and to say how it is called then.
     #[test]
