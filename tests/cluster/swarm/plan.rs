@@ -13,8 +13,7 @@ const RESTORES_MAX: usize = 2;
 const KUBEADM_FLAGS: [&str; 3] =
     ["--snapshot-count=10000", "--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s"];
 const ARCHIVE: &str = "ringd-archive-dir";
-/// ringd refuses to begin a trial with these flags.
-const NOT_IN_TRIAL: [&str; 2] = [ARCHIVE, "ringd-peer-secret-file"];
+const SECRET: &str = "ringd-peer-secret-file";
 /// etcd gets the same value as ringd.
 const ALSO_FOR_ETCD: [&str; 3] = ["heartbeat-interval", "election-timeout", "strict-reconfig-check"];
 
@@ -118,7 +117,9 @@ impl Plan {
         }
 
         for (flag, value) in self.drawn_flags(&format!("{name} {changes}")) {
-            if !(is_trial && NOT_IN_TRIAL.contains(&flag)) {
+            // ringd refuses to begin a trial with these flags. Afterwards, all members would have to get the secret at once.
+            let is_forbidden = flag == ARCHIVE && is_trial || flag == SECRET && self.needs(Needs::Etcd);
+            if !is_forbidden {
                 flags
                     .push(format!("--{flag}={value}").replace("{dir}", &dir.to_string_lossy()).replace("{name}", name));
             }
