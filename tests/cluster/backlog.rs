@@ -1,7 +1,8 @@
-//! Log entries that have left the memory, and are read from the WAL for followers and after a restart.
+//! Log entries that have left the memory, and are read from the WAL for followers and after a restart, or that
+//! a snapshot replaces.
 
 use ringd_testkit::cluster::{Cluster, others};
-use ringd_testkit::{flip_bit, tail_segment, wait_until};
+use ringd_testkit::{flip_bit, snapshots_beyond, tail_segment, wait_until};
 
 const TAIL_BYTES: f64 = 10_000.0;
 const KEYS: usize = 40;
@@ -56,4 +57,29 @@ fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     wait_until("the snapshot to be logged", || cluster.log(follower).contains("read the snapshot from the leader"));
     let is_reported = |member| cluster.log(member).contains("cannot be read from the write-ahead log");
     wait_until("the damage to be logged", || others(follower).into_iter().any(is_reported));
+}
+
+#[test]
+fn the_snapshot_of_the_leader_replaces_those_of_a_follower() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1", "--max-snapshots=1"];
+    let mut cluster = Cluster::new(3, &flags).started();
+    let client = cluster.grpc(2);
+    wait_until("a snapshot of the follower", || {
+        client.put("key", "");
+        cluster.snapshots(2) > 0
+    });
+
+    cluster.stop_and_forget(2);
+    let leader = cluster.leader();
+    let client = cluster.grpc(leader);
+    let last_index = cluster.metric(leader, "etcd_server_proposals_committed_total") as u64;
+    wait_until("later snapshots", || {
+        client.put("key", "");
+        snapshots_beyond(&cluster.log(leader), last_index + 1) >= 2
+    });
+
+    // The follower writes no further snapshot, so only the leader's can cause the removal.
+    cluster.spawn(2, &cluster.initial(&[2]), &["--snapshot-count=100000000"]);
+    cluster.wait_for_log(2, "read the snapshot from the leader");
+    wait_until("older snapshots to be removed", || cluster.snapshots(2) == 1);
 }
