@@ -3,6 +3,7 @@
 //! Each client of the v2 API repeats three steps: it creates a key, writes one of a few shared registers, and reads a
 //! register linearizably. The [swarm test](super::swarm) also has clients of the v3 API.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,13 +11,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Client, wait_until};
+use ringd_testkit::{Client, wait_for, wait_until};
+use serde_json::Value;
 
 use super::linear::{self, Operation};
 
 const CLIENTS: usize = 6;
 /// Few, so that their operations overlap.
 const REGISTERS: usize = 3;
+/// The keys of this many steps share a directory, whose listing stays below the smallest `--ringd-answers-bytes`.
+const STEPS_PER_DIRECTORY: u64 = 1000;
 /// Longer than the 7 s after which a member with the default election timeout fails a request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause of a client after a failure.
@@ -66,7 +70,12 @@ impl Load {
         for thread in self.threads.drain(..) {
             thread.join().expect("a client");
         }
-        cluster.wait_until_equal();
+        let members = cluster.running();
+        let (_, stored) = wait_for("all members to have the same keys", || {
+            let first = read_tree(cluster, members[0])?;
+            members[1..].iter().all(|&member| read_tree(cluster, member).as_ref() == Some(&first)).then_some(first)
+        });
+
         let mut observations = std::mem::take(&mut *self.observations.lock().expect("clients have ended"));
         let member = cluster.leader();
         for (number, history) in observations.registers.iter_mut().enumerate() {
@@ -78,11 +87,9 @@ impl Load {
                 panic!("register {number} is not linearizable: {why}\n{history:?}");
             }
         }
-        let tree = cluster.request(member, "GET", "/v2/keys/created?recursive=true", "").json();
-        let stored: std::collections::BTreeSet<&str> =
-            tree["node"]["nodes"].as_array().into_iter().flatten().filter_map(|node| node["key"].as_str()).collect();
+
         let created = &observations.created;
-        let lost: Vec<&String> = created.iter().filter(|key| !stored.contains(key.as_str())).collect();
+        let lost: Vec<&String> = created.iter().filter(|key| !stored.contains_key(*key)).collect();
         assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), created.len());
         assert!(!created.is_empty(), "no write was acknowledged");
     }
@@ -95,11 +102,29 @@ impl Drop for Load {
     }
 }
 
+/// The `X-Etcd-Index` of a member, and all its nodes by their keys. Reads one directory after the other.
+fn read_tree(cluster: &Cluster, member: usize) -> Option<(u64, BTreeMap<String, Value>)> {
+    let (mut index, mut nodes) = (0, BTreeMap::new());
+    let mut directories = vec!["/".to_owned()];
+    while let Some(directory) = directories.pop() {
+        let response = cluster.try_request(member, "GET", &format!("/v2/keys{directory}"), "");
+        let response = response.filter(|response| response.status == 200)?;
+        index = response.etcd_index();
+
+        for node in response.json()["node"]["nodes"].as_array().into_iter().flatten() {
+            let key = node["key"].as_str().expect("a key").to_owned();
+            directories.extend((node["dir"] == true).then(|| key.clone()));
+            nodes.insert(key, node.clone());
+        }
+    }
+    Some((index, nodes))
+}
+
 fn nanoseconds(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_nanos()).expect("a short test")
 }
 
-fn register_value(response: &serde_json::Value) -> u64 {
+fn register_value(response: &Value) -> u64 {
     response["node"]["value"].as_str().and_then(|text| text.parse().ok()).expect("a number")
 }
 
@@ -117,8 +142,9 @@ fn run(
         let unique = step * CLIENTS as u64 + client as u64;
         // Without the division by 7, each client would use only one register.
         let register = (unique / 7 % REGISTERS as u64) as usize;
+        let new_key = format!("/created/{}/{client}-{step}", step / STEPS_PER_DIRECTORY);
         let (method, path, form) = match step % 3 {
-            0 => ("PUT", format!("/v2/keys/created/{client}-{step}"), format!("value={step}")),
+            0 => ("PUT", format!("/v2/keys{new_key}"), format!("value={step}")),
             1 => ("PUT", format!("/v2/keys/register/{register}"), format!("value={unique}")),
             _ => ("GET", format!("/v2/keys/register/{register}?quorum=true"), String::new()),
         };
@@ -132,7 +158,7 @@ fn run(
         let succeeded = matches!(status, Some(200 | 201));
         let mut observations = observations.lock().expect("no client panicked while holding the lock");
         match step % 3 {
-            0 if succeeded => observations.created.push(format!("/created/{client}-{step}")),
+            0 if succeeded => observations.created.push(new_key),
             0 => {}
             1 => {
                 // A write that failed or got no response may still be applied at any later time.
