@@ -32,6 +32,10 @@ const EXPLAINED: &[(Cause, &str)] = &[
     (Cause::FullDisk, "there is only disk space for snapshots of"),
     (Cause::FullDisk, "doesn't fit on this member's disk"),
     (Cause::FullDisk, "No space left on device"),
+    (Cause::FullDisk, "this member's disk has no space for the"),
+    // The archive must still restore all writes when the member has stopped.
+    (Cause::FullDisk, "because the files that wait for it need too much space"),
+    (Cause::FullDisk, "which were deleted before they were copied"),
 ];
 
 pub struct Record {
