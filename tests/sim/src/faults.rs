@@ -397,6 +397,12 @@ impl Simulation {
         self.queue.plan(self.now + down, SimEvent::Start(host));
     }
 
+    pub(crate) fn free_disk(&mut self, host: HostId) {
+        // A process that has just started has seen the full disk before its first tick.
+        self.note_disk_size(host);
+        self.hosts[usize::from(host)].disk.fill(false);
+    }
+
     /// Ends the faults, and starts the hosts that are down. A pause in progress runs to its planned end, within 12
     /// seconds. Differences between clocks and damage to disks remain.
     pub fn heal(&mut self) {
@@ -406,7 +412,7 @@ impl Simulation {
         self.enlarge_memory();
         self.remove_quotas();
         for host in 0..self.hosts.len() {
-            self.hosts[host].disk.fill(false);
+            self.free_disk(host as HostId);
             let host_faults = &mut self.host_faults[host];
             host_faults.crash_after = None;
             host_faults.slow_until = 0;

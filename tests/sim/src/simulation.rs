@@ -402,7 +402,7 @@ impl Simulation {
                     self.kill(host);
                 }
             }
-            SimEvent::DiskFreed(host) => self.hosts[usize::from(host)].disk.fill(false),
+            SimEvent::DiskFreed(host) => self.free_disk(host),
             SimEvent::Operate => self.operate(),
             SimEvent::Replace => self.replacement_step(),
         }
