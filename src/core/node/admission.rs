@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. The possible growth by writes in progress counts, and writes that might exceed a quota are accepted one at a time. So the
-//!    clients of each member exceed a limit by at most one write.
+//!    clients of each member exceed a limit by at most one write, and by one more after a snapshot from the leader.
 //! 2. No quota rejects a write that enlarges nothing that the quota counts.
 //! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
 
@@ -69,8 +69,8 @@ const fn verdict(admission: Admission) -> Verdict {
 pub(super) struct WriteLimits {
     quotas: Quotas,
     alarm: QuotaAlarm,
-    /// One more than the number of the last proposal that might have exceeded a quota.
-    might_not_fit: Cell<u64>,
+    /// The number of the last proposal that might have exceeded a quota.
+    might_not_fit: Cell<Option<u64>>,
     /// One element for each of [`Quotas::prefixes`].
     prefix_writes: RefCell<Vec<PrefixWrites>>,
 }
@@ -85,6 +85,11 @@ struct PrefixWrites {
 }
 
 impl WriteLimits {
+    /// Reports a snapshot from the leader. It may contain the writes in progress, whose clients then wait until their timeout.
+    pub(super) fn replace_state(&mut self) {
+        self.might_not_fit.set(None);
+    }
+
     /// Updates the alarm and the writes in progress after a turn.
     pub(super) fn update(&mut self, machine: &Machine) {
         self.alarm.update(machine.quota_bytes(), self.quotas.state_bytes, machine.alarms.disarm_count());
@@ -163,13 +168,12 @@ impl Node {
 
     /// Whether writes that might exceed a quota will wait for the next proposal.
     fn waits_for_next_proposal(&self) -> bool {
-        self.limits.might_not_fit.get() > self.proposals_settled().1
+        self.limits.might_not_fit.get() == Some(self.proposals_settled().1)
     }
 
     /// Whether the last write that might have exceeded a quota was applied or dropped.
     fn is_size_settled(&self) -> bool {
-        let (settled, next) = self.proposals_settled();
-        settled >= self.limits.might_not_fit.get() || settled == next
+        !self.limits.might_not_fit.get().is_some_and(|seq| self.shared.machine.proposals.waits_for(seq))
     }
 }
 
@@ -227,7 +231,7 @@ impl WriteCheck<'_> {
         let fit = self.quota()?.max(in_prefixes);
         self.may_proceed(fit)?;
         if fit == Fit::Uncertain {
-            node.limits.might_not_fit.set(node.proposals_settled().1 + 1);
+            node.limits.might_not_fit.set(Some(node.proposals_settled().1));
         }
 
         let pending = node.write_bytes_outstanding();

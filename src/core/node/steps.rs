@@ -76,6 +76,7 @@ impl Node {
 
         self.comparison.replace_state(self.shared.config.id, machine);
         self.values.replace_state();
+        self.limits.replace_state();
         self.takeover.replace_state();
         let old = machine.replace(state, (install.index, install.term), &mut effects.lost_watchers);
         self.installer.retire(old, self.snapshots.retire());

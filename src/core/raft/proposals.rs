@@ -324,7 +324,7 @@ impl Proposals {
         id.origin == self.origin && self.waits_for(id.seq)
     }
 
-    fn waits_for(&self, seq: u64) -> bool {
+    pub(crate) fn waits_for(&self, seq: u64) -> bool {
         let offset = seq.checked_sub(self.first_seq).and_then(|offset| usize::try_from(offset).ok());
         offset.and_then(|offset| self.window.get(offset)).is_some_and(Option::is_some)
     }

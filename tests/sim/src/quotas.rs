@@ -163,6 +163,10 @@ impl Simulation {
         }
     }
 
+    pub(crate) fn note_installation(&mut self, host: HostId) {
+        self.quotas.processes[usize::from(host)].checker.installs_snapshot();
+    }
+
     /// Checks the alarm after a turn.
     pub(crate) fn check_quotas(&mut self, host: HostId, effects: &Effects) {
         let at = usize::from(host);

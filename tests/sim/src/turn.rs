@@ -296,6 +296,7 @@ impl Simulation {
                 process.serves_clients = process.is_published;
                 self.host_faults[at].is_diverged = false;
                 self.checkers.deadlines.snapshot_loaded(self.now);
+                self.note_installation(host);
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 //! 1. The alarm NOSPACE is on above the quota. It ends below 95 % of the quota, or within the quota on a disarm.
 //! 2. A write that adds data is refused exactly while the alarm is on, or if it would take a prefix beyond its quota.
 //! 3. No quota refuses a write that adds nothing.
-//! 4. Of the writes in progress, at most one may exceed a quota together with those before it.
+//! 4. Of the writes in progress since the last snapshot from the leader, at most one may exceed a quota together with those before it.
 
 use super::CheckResult;
 
@@ -96,6 +96,11 @@ impl<Id> QuotaChecker<Id> {
     /// Checks 2 and 3.
     pub fn refuses_for_prefix(&self, prefix: Demand) -> CheckResult {
         if prefix.exceeds_after(0) { Ok(()) } else { Err(format!("a prefix refuses a write that fits: {prefix:?}")) }
+    }
+
+    /// Reports a snapshot from the leader, which may contain the writes in progress.
+    pub fn installs_snapshot(&mut self) {
+        self.in_progress.iter_mut().for_each(|write| write.may_exceed = false);
     }
 
     /// Forgets the writes that are no longer in progress.
