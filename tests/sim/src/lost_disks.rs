@@ -49,7 +49,7 @@ impl Simulation {
         let own = &mut self.hosts[usize::from(host)];
         self.lost_disks.unmounted[usize::from(host)] = Some((own.id, own.disk.copy()));
         own.disk.replace();
-        self.forget_promises(host);
+        self.note_other_log(host);
     }
 
     /// Gives a stopped host the disk back that it has lost. Returns false if there is none.
@@ -57,7 +57,7 @@ impl Simulation {
         let Some((_, disk)) = self.lost_disks.unmounted[usize::from(host)].take() else { return false };
         self.note(host, format_args!("has its old disk again"));
         self.hosts[usize::from(host)].disk = disk;
-        self.forget_promises(host);
+        self.note_other_log(host);
         true
     }
 
@@ -70,7 +70,7 @@ impl Simulation {
             && self.healed_at.is_none()
     }
 
-    /// Sometimes takes the disk of another member for a while, after `first` has lost its own.
+    /// Sometimes takes the disk of another member for a while, after `first` has lost its own. That member loses no data.
     pub(crate) fn maybe_lose_second_disk(&mut self, first: HostId) {
         let is_other = |host: &HostId| *host != first && !self.host_faults[usize::from(*host)].removed;
         let others: Vec<HostId> = (0..self.hosts.len() as HostId).filter(is_other).collect();
@@ -133,6 +133,7 @@ impl Simulation {
         }
         self.kill(host);
         self.mount_old_disk(host);
+        self.forget_promises(host);
         self.data_loss_host = Some(host);
         self.queue.plan(self.now, SimEvent::Start(host));
     }

@@ -114,6 +114,7 @@ impl Simulation {
                         format!("host {host} rejoins, but only one of three members has data"),
                     );
                 }
+                self.note_other_log(host);
                 self.forget_promises(host);
                 self.mark(Mark::Rejoin);
 
@@ -140,10 +141,14 @@ impl Simulation {
     }
 
     /// Reports that a host no longer has the log with which it has run.
-    pub(crate) fn forget_promises(&mut self, host: HostId) {
+    pub(crate) fn note_other_log(&mut self, host: HostId) {
         self.rejoins.has_loss = true;
         self.rejoins.applicants[usize::from(host)] = None;
         self.checkers.events.reset_host(host);
+    }
+
+    /// Reports that a host won't run with its last log again.
+    pub(crate) fn forget_promises(&mut self, host: HostId) {
         self.checkers.votes.loses_data(self.hosts[usize::from(host)].id.get());
     }
 

@@ -587,9 +587,13 @@ impl ScenarioRunner {
             "free-disk" => sim.hosts[at].disk.fill(false),
             "new-disk" => {
                 sim.unmount_disk(host);
+                sim.forget_promises(host);
                 sim.data_loss_host = Some(host);
             }
-            "old-disk" => sim.mount_old_disk(host).then_some(()).ok_or("the host has lost no disk")?,
+            "old-disk" => {
+                sim.mount_old_disk(host).then_some(()).ok_or("the host has lost no disk")?;
+                sim.forget_promises(host);
+            }
             "copy" => sim.start_copies(host),
             "clock" => sim.hosts[at].clock_offset += duration(word(words, 2)?)? as i64,
             "flip" => {
