@@ -42,9 +42,7 @@ impl Operator {
         let token = format!("--initial-cluster-token=restore-{}", self.position);
 
         self.discard_cluster(None);
-        for host in self.hosts.cluster.all() {
-            self.archive_of(host).iter().for_each(|archive| remove(&archive.join("member")));
-        }
+        self.hosts.cluster.all().into_iter().for_each(|host| self.discard_archive(host));
         for member in self.hosts.members() {
             let node = &self.hosts.cluster.nodes[member];
             let mut args = vec!["snapshot", "restore", text(&backup.path), &initial, &token, "--name", &node.name];
@@ -61,6 +59,9 @@ impl Operator {
     pub fn restore_archive(&mut self) -> Option<()> {
         let initial = self.hosts.cluster.initial(&self.hosts.members());
         self.discard_cluster(None);
+        let free_hosts = self.hosts.cluster.all().into_iter().filter(|&host| !self.hosts.hosts[host].is_member);
+        free_hosts.for_each(|host| self.discard_archive(host));
+
         for member in self.hosts.members() {
             let path = self.archive_of(member).expect("an archive");
             // Later starts have neither flag, because they could found a second cluster.
@@ -82,6 +83,11 @@ impl Operator {
         let path = self.hosts.data_dir(member).to_owned();
         self.restored = Some(Backup { kind: Kind::Directory, path, revision: self.last_revision });
         Some(())
+    }
+
+    /// A member only replaces the archive of another cluster if it is restored from an archive.
+    fn discard_archive(&self, host: usize) {
+        self.archive_of(host).iter().for_each(|archive| remove(&archive.join("member")));
     }
 
     /// Deletes the data of all hosts but `survivor`.
