@@ -52,6 +52,7 @@ impl Operator {
             self.lose_data(|_, other| other == member)?;
         }
 
+        self.hosts.record.causes.insert(Cause::OldDirectory);
         for directory in self.hosts.directories(member) {
             remove(&directory);
             rename(&directory.with_extension(OLD), &directory);

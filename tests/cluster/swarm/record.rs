@@ -19,6 +19,7 @@ const DEFECTS: [&str; 4] =
 pub enum Cause {
     Removal,
     Damage,
+    OldDirectory,
     FullDisk,
     FullQuota,
 }
@@ -28,6 +29,9 @@ const EXPLAINED: &[(Cause, &str)] = &[
     (Cause::Removal, "the member has been permanently removed from the cluster"),
     // A new member doesn't touch the archive of its predecessor until it has caught up.
     (Cause::Removal, "is incomplete; keep the data directory"),
+    // An old directory doesn't touch the archive of its successor, and only other members can tell that it is old.
+    (Cause::OldDirectory, "it has a log that this member doesn't continue"),
+    (Cause::OldDirectory, "is incomplete; keep the data directory"),
     (Cause::FullDisk, "writes are rejected before the log runs out of space"),
     (Cause::FullDisk, "there is only disk space for snapshots of"),
     (Cause::FullDisk, "doesn't fit on this member's disk"),
