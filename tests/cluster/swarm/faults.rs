@@ -216,6 +216,8 @@ impl Operator {
         // etcd exits on a full disk, and the model lacks its alarms.
         let member = self.target(|operator, _| !operator.hosts.is_trial)?;
         self.free_disk(member);
+        // A member that can't create its files exits, as etcd does.
+        self.wait_for_data(&[member]);
         self.hosts.record.causes.insert(Cause::FullDisk);
 
         let file = File::create(self.filler(member)).expect("a file");
