@@ -401,7 +401,11 @@ pub struct SnapshotReader<F: StoredFile> {
 impl<F: StoredFile> SnapshotReader<F> {
     /// Opens a file and all files that it is based on. An error names the file that can't be used.
     pub fn open<M: Medium<File = F>>(medium: &M, name: &str) -> Result<Self, SnapshotError> {
-        let mut layers = vec![Arc::new(LayerReader::open(medium, name)?)];
+        Self::with_bases(medium, Arc::new(LayerReader::open(medium, name)?))
+    }
+
+    fn with_bases<M: Medium<File = F>>(medium: &M, newest: Arc<LayerReader<F>>) -> Result<Self, SnapshotError> {
+        let mut layers = vec![newest];
         loop {
             let above = layers.last().expect("the list begins with the newest layer").meta();
             let Some(base) = above.base else { return Ok(Self { layers }) };
@@ -512,14 +516,24 @@ impl<F: StoredFile> SnapshotReader<F> {
 
 /// Verifies all checksums of a snapshot, including those of its base.
 pub fn verify<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, SnapshotError> {
-    let reader = SnapshotReader::open(medium, name)?;
-    reader.layers.iter().try_for_each(|layer| layer.verify())?;
+    // The footer of a base can be almost as large as its keys. A search among many damaged layers must not read it for each one.
+    let newest = Arc::new(LayerReader::open(medium, name)?);
+    newest.verify()?;
+
+    let reader = SnapshotReader::with_bases(medium, newest)?;
+    reader.layers().skip(1).try_for_each(|layer| layer.verify())?;
     Ok(reader.meta().clone())
 }
 
 /// Like [`verify`], but without the values that were replaced, removed or compacted in later layers.
 pub fn verify_state<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, SnapshotError> {
-    let reader = SnapshotReader::open(medium, name)?;
+    // As in `verify`, a damaged layer fails before its base is opened.
+    let newest = Arc::new(LayerReader::open(medium, name)?);
+    if newest.meta().base.is_some() {
+        SnapshotReader { layers: vec![Arc::clone(&newest)] }.for_each(|_, _| Ok::<_, SnapshotError>(()))?;
+    }
+
+    let reader = SnapshotReader::with_bases(medium, newest)?;
     reader.for_each(|_, _| Ok::<_, SnapshotError>(()))?;
     Ok(reader.meta().clone())
 }

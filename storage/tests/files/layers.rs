@@ -4,18 +4,19 @@
 use std::collections::BTreeMap;
 
 use crate::common::{IDENTITY, SEGMENT_BYTES, options};
+use crate::values::{push_level, push_version};
 use proptest::prelude::*;
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::log::recover::recover;
+use ringd_storage::log::recover::{contents, recover};
 use ringd_storage::log::salvage::salvage;
 use ringd_storage::log::wal::Wal;
 use ringd_storage::snapshot::{
-    self, Kept, PUBLISH_STEPS, Publish, Removal, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader,
-    SnapshotStream, SnapshotWriter, SortedRuns, push_item, push_removal, retain,
+    self, BLOCK_BYTES, Kept, LONG_VALUE_BYTES, PUBLISH_STEPS, Publish, Removal, SnapshotError, SnapshotFault,
+    SnapshotMeta, SnapshotReader, SnapshotStream, SnapshotWriter, SortedRuns, push_item, push_removal, retain,
 };
 
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -277,6 +278,36 @@ fn a_damaged_base_is_not_read_again_for_each_layer() {
     assert_eq!(recover(log, &disk, options(SEGMENT_BYTES)).unwrap().stats.snapshots_passed_over, 51);
     let reads = disk.bytes_read(&name(10)).unwrap() / bytes;
     assert!(reads < 10, "the base was read {reads} times");
+}
+
+#[test]
+fn the_footer_of_a_base_is_not_read_for_each_damaged_layer() {
+    // With long keys, the footer is about as large as the blocks.
+    let (long_key, mut state) = (|number| vec![number; BLOCK_BYTES], State::new());
+    let keys: Vec<Step> = (b'a'..=b'z').map(|number| Step::Put(long_key(number), 1)).collect();
+    let base = change(&mut state, &keys);
+
+    let (mut in_block, mut outside) = (Vec::new(), Vec::new());
+    push_version(&mut in_block, b"key", 1, Some(b"short"));
+    push_version(&mut outside, b"key", 1, Some(&[7; LONG_VALUE_BYTES]));
+    for mut layer in [in_block, outside] {
+        push_level(&mut layer);
+        let disk = MemoryMedium::new();
+        write(&disk, 10, None, base.clone());
+        for index in 11..=60 {
+            write(&disk, index, Some(index - 1), layer.clone());
+            assert!(disk.flip_bit(&name(index), 20, 0));
+        }
+
+        let log =
+            Wal::create(MemoryMedium::new(), IDENTITY, options(SEGMENT_BYTES)).unwrap().medium().crash(&mut |_| 1);
+        assert!(salvage(&log, &disk).unwrap().last().get() >= 10);
+        assert!(contents(&log, &disk).is_err(), "the log ends before the base");
+        assert!(recover(log, &disk, options(SEGMENT_BYTES)).is_err());
+
+        let reads = disk.bytes_read(&name(10)).unwrap() / disk.contents(&name(10)).unwrap().len() as u64;
+        assert!(reads < 25, "all searches together have read the base {reads} times");
+    }
 }
 
 #[test]

@@ -44,12 +44,12 @@ fn push(chunk: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 }
 
 /// Appends the item for a version of a v3 key.
-fn push_version(chunk: &mut Vec<u8>, key: &[u8], revision: u64, value: Option<&[u8]>) {
+pub fn push_version(chunk: &mut Vec<u8>, key: &[u8], revision: u64, value: Option<&[u8]>) {
     let (key, value) = version(key, revision, value);
     push(chunk, &key, &value);
 }
 
-fn push_level(chunk: &mut Vec<u8>) {
+pub fn push_level(chunk: &mut Vec<u8>) {
     let (key, value) = level_item();
     push(chunk, &key, &value);
 }
