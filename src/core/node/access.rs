@@ -196,6 +196,12 @@ impl Node {
     pub const fn is_blocked(&self) -> bool {
         self.values.is_blocked() || self.comparison.differs()
     }
+
+    /// Whether this member applies no entries until its snapshot in progress lets values leave the memory.
+    #[doc(hidden)]
+    pub fn awaits_room_for_values(&self) -> bool {
+        self.memory.awaits_room_for_values(&self.shared.machine, &self.snapshots)
+    }
 }
 
 /// The log and the leader.

@@ -516,7 +516,7 @@ impl Node {
         !self.removal.is_outdated
             && !self.comparison.differs()
             && !self.values.awaits_snapshot()
-            && !self.memory.awaits_room_for_values(&self.shared.machine, &self.snapshots)
+            && !self.awaits_room_for_values()
     }
 
     fn applying(&self) -> Applying {

@@ -122,16 +122,10 @@ impl Simulation {
         };
 
         let has_quorum = group.contains(&host) && group.iter().all(has_majority) && !others.iter().any(is_sick_leader);
-        let is_healthy = has_quorum && !self.waits_for_memory(host);
+        // A member that waits for memory still votes and leads, so the others must serve.
+        let is_healthy = has_quorum && !self.node(host).expect("the process is running").awaits_room_for_values();
         let ticks = &mut self.failovers.healthy_ticks[usize::from(host)];
         *ticks = if is_healthy { *ticks + 1 } else { 0 };
-    }
-
-    /// Whether the host is behind during a snapshot that makes room for its values. It still votes and leads, so the others must serve.
-    fn waits_for_memory(&self, host: HostId) -> bool {
-        let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
-        let node = &process.node;
-        node.memory_quota().capacity().values < u64::MAX && process.snapshot_busy() && node.applied() < node.committed()
     }
 
     /// For how long the host has been healthy.
