@@ -308,7 +308,7 @@ impl Simulation {
         self.queue.plan(self.now + down, SimEvent::Start(host));
         let Some(text) = text else { return };
         self.note(host, format_args!("disk damaged: {text}"));
-        self.checkers.votes.loses_data(self.hosts[at].id.get());
+        self.forget_promises(host);
         self.count(kind);
         let isolates_leader = self.fault_rng(kind).chance(ISOLATED_LEADER_PPM);
         let duration = self.fault_rng(kind).range(2 * SECOND, 6 * SECOND);

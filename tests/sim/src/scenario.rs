@@ -584,7 +584,7 @@ impl ScenarioRunner {
                 sim.host_faults[at].sync_fails = true;
             }
             "fill-disk" => sim.hosts[at].disk.fill(true),
-            "free-disk" => sim.hosts[at].disk.fill(false),
+            "free-disk" => sim.free_disk(host),
             "new-disk" => {
                 sim.unmount_disk(host);
                 sim.forget_promises(host);
