@@ -1,6 +1,7 @@
 //! The memory of `ringd grpc-proxy`, and clients with many requests.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -51,7 +52,12 @@ fn a_client_that_reads_nothing_gets_only_some_large_responses() {
     reader.stop_reading();
     let calls: Vec<GrpcCall> =
         (0..2000).map(|_| reader.start(Method::Range, &[], &range_request("k", ""), true)).collect();
-    assert_eq!(calls[calls.len() - 1].status().code, "RESOURCE_EXHAUSTED");
+    // Any call can be among the first that reach the member, and then waits for the reader.
+    let is_rejected = |call: &&GrpcCall| {
+        let status = call.wait(Duration::ZERO, |_| true, |now| now.ended.clone());
+        status.is_some_and(|status| status.code == "RESOURCE_EXHAUSTED")
+    };
+    wait_until("most calls to be rejected", || calls.iter().filter(is_rejected).count() > calls.len() / 2);
 
     assert_eq!(open(&address).range("k", "").count, 1);
     reader.resume_reading().expect("a connection");
