@@ -263,8 +263,8 @@ fn an_old_directory_that_knows_no_members_is_replaced() {
     let mut cluster = three(&[]);
     let (data_dir, volume) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("volume"));
     cluster.destroy(0);
-    start(&mut cluster, 0);
     // The new log stays empty for two election timeouts.
+    cluster.spawn(0, &cluster.initial(&cluster.all()), &["--election-timeout=50000"]);
     cluster.wait_for_log(0, "INFO recovered");
     cluster.kill(0);
     fs::rename(&data_dir, &volume).expect("a rename");
