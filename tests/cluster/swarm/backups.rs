@@ -107,7 +107,7 @@ impl Operator {
         });
 
         server.kill();
-        self.hosts.record.check_output(&output);
+        self.hosts.record.check_output(None, &output);
         check_restored(backup, &found, model);
     }
 }

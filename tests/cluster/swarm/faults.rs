@@ -218,7 +218,7 @@ impl Operator {
         self.free_disk(member);
         // A member that can't create its files exits, as etcd does.
         self.wait_for_data(&[member]);
-        self.hosts.record.causes.insert(Cause::FullDisk);
+        self.hosts.record.causes.insert((Cause::FullDisk, member));
 
         let file = File::create(self.filler(member)).expect("a file");
         fallocate(&file, FallocateFlags::empty(), 0, 1 << 40).expect_err("the disk is smaller");
@@ -243,7 +243,6 @@ impl Operator {
             return None;
         }
         self.end(|fault| matches!(fault, Fault::FullQuota));
-        self.hosts.record.causes.insert(Cause::FullQuota);
 
         let mut keys = 0;
         self.request("a full quota", |operator, connection| {

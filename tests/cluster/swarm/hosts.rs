@@ -17,7 +17,7 @@ use ringd_testkit::{Client, HttpResponse, Links, Server, installed_path, metric,
 use super::clients::Clients;
 use super::logs::{FollowedLog, Log};
 use super::plan::{Plan, Profile};
-use super::record::Record;
+use super::record::{Cause, Record};
 use super::relay::Relay;
 use super::steps::Needs;
 use crate::cluster::common::{SIGKILL, SIGTERM};
@@ -287,7 +287,6 @@ impl Hosts {
     pub fn wait_for_exit(&mut self, member: usize, applied: u64) {
         let Some(process) = self.hosts[member].process.take() else { return };
         let status = self.cluster.nodes[member].server.take().expect("a process").wait_for_exit();
-        self.hosts[member].has_served = false;
 
         match process.log {
             Some(log) => self.logs.extend(log.finish(applied)),
@@ -296,7 +295,11 @@ impl Hosts {
         if process.program == Program::Ringd {
             let is_expected = status.success() || matches!(status.signal(), Some(SIGTERM | SIGKILL));
             assert!(is_expected, "m{member} has ended with {status}: see {}", process.output.display());
-            self.record.check_output(&process.output);
+            self.record.check_output(Some(member), &process.output);
+        }
+
+        if std::mem::take(&mut self.hosts[member].has_served) {
+            self.record.causes.remove(&(Cause::OldDirectory, member));
         }
     }
 

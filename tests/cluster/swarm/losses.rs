@@ -31,7 +31,6 @@ impl Operator {
     pub fn damage_disk(&mut self) -> Option<()> {
         let member = self.lose_data(|operator, member| !operator.hosts.hosts[member].was_damaged)?;
         self.hosts.hosts[member].was_damaged = true;
-        self.hosts.record.causes.insert(Cause::Damage);
 
         let member_dir = self.hosts.data_dir(member).join("member");
         let wal_dir = self.hosts.hosts[member].wal_dir.clone().unwrap_or_else(|| member_dir.join("wal"));
@@ -52,7 +51,7 @@ impl Operator {
             self.lose_data(|_, other| other == member)?;
         }
 
-        self.hosts.record.causes.insert(Cause::OldDirectory);
+        self.hosts.record.causes.insert((Cause::OldDirectory, member));
         for directory in self.hosts.directories(member) {
             remove(&directory);
             rename(&directory.with_extension(OLD), &directory);

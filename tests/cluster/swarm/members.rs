@@ -15,7 +15,7 @@ impl Operator {
     pub fn remove_member(&mut self) -> Option<()> {
         let member = self.target(|operator, member| !operator.others(member).is_empty())?;
         self.wait_for_data(&self.hosts.members());
-        self.hosts.record.causes.insert(Cause::Removal);
+        self.hosts.record.causes.insert((Cause::Removal, member));
         self.note(&format!("  m{member} is removed"));
 
         // From now on, the process may exit. If it is down, the remaining members can lack a quorum until it starts.
@@ -50,9 +50,10 @@ impl Operator {
 
         let add =
             MemberAddRequest { peer_urls: vec![self.hosts.cluster.nodes[member].peer_url.clone()], is_learner: false };
-        self.request("the addition", |_, connection| match connection.call(&add)? {
-            Ok(_) => Some(()),
-            Err(status) => (status.message == "etcdserver: Peer URLs already exists").then_some(()),
+        self.request("the addition", |operator, connection| {
+            // An attempt without a response may have had its effect. The cluster then refuses a repetition as unhealthy.
+            let None = operator.id_of(connection, member)? else { return Some(()) };
+            connection.call(&add)?.ok().map(drop)
         });
 
         let host = &mut self.hosts.hosts[member];

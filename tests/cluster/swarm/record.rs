@@ -14,14 +14,13 @@ use time::OffsetDateTime;
 const DEFECTS: [&str; 4] =
     ["panic", "invalid raft message", "a copy of the data directory is in use", "is connected to another process"];
 
-/// Something that a step has done, and that members may report as an error.
+/// Something that a step has done to a host, and that its processes may report as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     Removal,
-    Damage,
+    /// Ends with the first process that serves, which has replaced the directory.
     OldDirectory,
     FullDisk,
-    FullQuota,
 }
 
 /// The errors that each cause explains. Any other error fails the round.
@@ -43,7 +42,8 @@ const EXPLAINED: &[(Cause, &str)] = &[
 ];
 
 pub struct Record {
-    pub causes: BTreeSet<Cause>,
+    /// Each cause with its host.
+    pub causes: BTreeSet<(Cause, usize)>,
     dir: TempDir,
     steps: File,
     processes: usize,
@@ -72,10 +72,10 @@ impl Record {
         self.path().join(format!("{:02}-{name}.log", self.processes))
     }
 
-    /// Checks that a process has logged no defect, and no error without a cause.
-    pub fn check_output(&self, file: &Path) {
-        let is_explained =
-            |line: &str| EXPLAINED.iter().any(|(cause, text)| self.causes.contains(cause) && line.contains(text));
+    /// Checks that a process has logged no defect, and no error without a cause. Processes on no host of the cluster have none.
+    pub fn check_output(&self, host: Option<usize>, file: &Path) {
+        let has_cause = |cause| host.is_some_and(|host| self.causes.contains(&(cause, host)));
+        let is_explained = |line: &str| EXPLAINED.iter().any(|&(cause, text)| has_cause(cause) && line.contains(text));
         let is_wrong = |line: &&str| {
             DEFECTS.iter().any(|text| line.contains(text)) || line.contains(" ERROR ") && !is_explained(line)
         };

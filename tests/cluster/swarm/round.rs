@@ -253,7 +253,8 @@ fn check_era(operator: &mut Operator) -> Outcome {
         .unwrap_or_else(|violation| panic!("the rule {:?} is broken: {}", violation.rule, violation.details))
         .model;
     if let Some(Call { member, result, .. }) = history.calls.iter().find(|call| call.is_refused()) {
-        let may_be_full = hosts.plan.needs(Needs::Quota) || hosts.record.causes.contains(&Cause::FullDisk);
+        let had_full_disk = hosts.record.causes.iter().any(|(cause, _)| *cause == Cause::FullDisk);
+        let may_be_full = hosts.plan.needs(Needs::Quota) || had_full_disk;
         assert!(may_be_full, "no step explains that m{member} has refused a write: {result:?}");
     }
 
