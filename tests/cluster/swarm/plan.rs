@@ -119,7 +119,9 @@ impl Plan {
         for (flag, value) in self.drawn_flags(&format!("{name} {changes}")) {
             // ringd refuses to begin a trial with these flags. Afterwards, all members would have to get the secret at once.
             let is_forbidden = flag == ARCHIVE && is_trial || flag == SECRET && self.needs(Needs::Etcd);
-            if !is_forbidden {
+            // All snapshots of a round can fill a loop disk, and a rejoin needs space for the old and the new files.
+            let fills_disk = (flag, value) == ("max-snapshots", "0") && self.needs(Needs::LoopDisks);
+            if !is_forbidden && !fills_disk {
                 flags
                     .push(format!("--{flag}={value}").replace("{dir}", &dir.to_string_lossy()).replace("{name}", name));
             }
