@@ -14,14 +14,12 @@ use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
 
-use super::common::SOME;
+use super::common::{FIRST_FRAME, SOME, damage_log};
 use super::load::Load;
 use crate::tls::common::mutual_flags;
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const VOTES_AGAIN: &str = "has caught up, and votes again";
-/// In the first frame of a segment.
-const FIRST_FRAME: u64 = 4160;
 
 /// Starts a member whose flags name all nodes.
 fn start(cluster: &mut Cluster, member: usize) {
@@ -84,11 +82,6 @@ pub(super) fn path(cluster: &Cluster, member: usize, name: &str) -> PathBuf {
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
     all.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
-}
-
-fn damage_log(cluster: &mut Cluster, member: usize) {
-    cluster.kill(member);
-    files(&path(cluster, member, "wal"), "wal").iter().for_each(|segment| flip_bit(segment, FIRST_FRAME));
 }
 
 fn copy(from: &Path, to: &Path) {

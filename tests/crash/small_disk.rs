@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use ringd_messages::v3::CompactionRequest;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{delete_request, put_request, revision};
 use ringd_testkit::{Instance, LoopDisk, Server, wait_for, wait_until};
 
+use crate::cluster::common::damage_log;
 use crate::tools::archiving::{show, stop};
 
 const FREE_BYTES: u64 = 272 << 20;
@@ -29,9 +31,9 @@ fn free_bytes(path: &Path) -> u64 {
 }
 
 /// Fills the disk except for `leave_bytes`.
-fn fill(disk: &LoopDisk, leave_bytes: u64) {
-    let file = std::fs::File::create(disk.mount.join("filler")).expect("a filler");
-    let bytes = free_bytes(&disk.mount).checked_sub(leave_bytes).expect("a disk with more space");
+fn fill(mount: &Path, leave_bytes: u64) {
+    let file = std::fs::File::create(mount.join("filler")).expect("a filler");
+    let bytes = free_bytes(mount).checked_sub(leave_bytes).expect("a disk with more space");
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("fallocate");
 }
 
@@ -69,7 +71,7 @@ fn check_all(instance: &Instance, key_prefix: &str, count: usize) {
 #[test]
 fn a_small_disk_takes_any_number_of_overwrites() {
     let disk = LoopDisk::new(FREE_BYTES + (48 << 20));
-    fill(&disk, FREE_BYTES);
+    fill(&disk.mount, FREE_BYTES);
     let instance = Instance::at(&disk.mount.join("data"));
     let server = instance.start();
     let writes = std::env::var("SMALL_DISK_WRITES").map_or(WRITES, |number| number.parse().expect("a number"));
@@ -89,7 +91,7 @@ fn disk_bytes(instance: &Instance, kind: &str) -> f64 {
 #[test]
 fn a_full_archive_costs_no_write_and_continues_when_it_has_space() {
     let (disk, archive_disk) = (LoopDisk::new(96 << 20), LoopDisk::new(256 << 20));
-    fill(&archive_disk, 8 << 20);
+    fill(&archive_disk.mount, 8 << 20);
     let (mut instance, archive) = (Instance::at(&disk.mount.join("data")), archive_disk.mount.join("archive"));
     instance.flags.push(format!("--ringd-archive-dir={}", archive.display()));
     let server = instance.start();
@@ -178,7 +180,7 @@ fn full_disk(key_of: impl Fn(usize) -> String) -> (LoopDisk, Instance) {
         }
     }
     // The free space is enough for a snapshot, but not for a segment.
-    fill(&disk, 4_000_000);
+    fill(&disk.mount, 4_000_000);
     (disk, instance)
 }
 
@@ -211,4 +213,27 @@ fn a_disk_full_of_keys_is_freed_by_deleting_them() {
     let server = instance.start();
     check_all(&instance, "", 150);
     server.kill();
+}
+
+#[test]
+fn a_rejoin_without_space_names_the_old_files_and_continues_when_they_are_gone() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::new(3, &flags).with_elections().on_loop_disks().started();
+    for number in 0..60 {
+        wait_until("a write", || {
+            let response = cluster.try_request(1, "PUT", &target(&format!("/{number}")), &form(number));
+            response.is_some_and(|response| matches!(response.status, 200 | 201))
+        });
+    }
+    cluster.wait_until_equal();
+
+    damage_log(&mut cluster, 0);
+    fill(cluster.nodes[0].data_dir.parent().expect("a mount point"), 12 << 20);
+
+    cluster.spawn(0, &cluster.initial(&cluster.all()), &[]);
+    let line = cluster.wait_for_log(0, "was not received");
+    assert!(line.contains("move the old files (replaced-N"), "{line}");
+
+    std::fs::remove_dir_all(cluster.nodes[0].data_dir.join("member/replaced-1")).expect("the old files");
+    cluster.wait_for_log(0, "has caught up, and votes again");
 }

@@ -337,7 +337,10 @@ async fn store(
             // Without this check, the file could use up the space that the log needs.
             let free = medium.free_bytes()?;
             if free < total {
-                let what = format!("it needs {total} bytes, but only {free} are free on the disk");
+                let what = format!(
+                    "it needs {total} bytes, but only {free} are free on the disk; free some space, or use a larger disk. After \
+                     a rejoin, you can move the old files (replaced-N or removed-N in member) to another disk"
+                );
                 return Err(io::Error::new(io::ErrorKind::StorageFull, what));
             }
             medium.create(&name)

@@ -11,9 +11,8 @@ use ringd_testkit::flip_bit;
 
 use super::operator::Operator;
 use super::record::Cause;
+use crate::cluster::common::FIRST_FRAME;
 
-/// In the first frame of a segment.
-const FIRST_FRAME: u64 = 4160;
 /// In the header of a snapshot.
 const SNAPSHOT_HEADER: u64 = 20;
 /// The extension of a directory from before a rejoin.
