@@ -317,7 +317,7 @@ fn ticks_until_next_transfer(cluster: &mut TestCluster, ok: bool) -> Option<u32>
 fn the_pause_after_a_failed_transfer_grows_until_one_succeeds() {
     let (mut cluster, _) = with_transfer();
     let mut ticks_until_next = |ok| ticks_until_next_transfer(&mut cluster, ok);
-    assert_eq!([false; 7].map(&mut ticks_until_next), [5, 10, 20, 40, 80, 160, 160].map(Some));
+    assert_eq!([false; 5].map(&mut ticks_until_next), [5, 10, 20, 40, 40].map(Some));
 
     // The follower hasn't got the snapshot after all.
     assert!(ticks_until_next(true).is_some());

@@ -10,7 +10,8 @@ use ringd_storage::ids::MemberId;
 use super::Replica;
 
 const FIRST_PAUSE_TICKS: u64 = 5;
-const PAUSE_TICKS_MAX: u64 = 160;
+/// Less than the default request timeout, so that a request outlasts the pause after the link has recovered.
+const PAUSE_TICKS_MAX: u64 = 40;
 
 /// By member: the pause after its last transfer, if that has failed.
 pub(super) type Pauses = BTreeMap<u64, Pause>;
