@@ -121,8 +121,12 @@ impl Delays {
         self.successor(member, Duration::ZERO).is_some() || self.slow_link_to_leader(member).is_some()
     }
 
-    /// A follower's narrow link is only full towards the leader.
+    /// A follower's narrow link is only full towards the leader. The round trips of a slow leader say nothing about its followers.
     fn slow_link_to_leader(&self, member: MemberId) -> Option<Duration> {
+        if self.successor(self.leader, Duration::ZERO).is_some() {
+            return None;
+        }
+
         let limit = limit_beside(self.delay(self.leader)?);
         self.round_trip(member, self.leader).filter(|round_trip| *round_trip > limit)
     }
@@ -215,5 +219,18 @@ mod tests {
 
         delays.members.get_mut(&IDS[1]).unwrap().round_trips.as_mut().unwrap().remove(&IDS[2]);
         assert_eq!(successor(&delays), None);
+    }
+
+    #[test]
+    fn a_follower_is_not_slow_because_the_link_of_the_leader_is_full() {
+        let slow_members = |round_trips: [u64; 2]| {
+            let mut delays = delays([2, 2, 2], [1, 1, 1]);
+            let measured = delays.members.get_mut(&IDS[0]).unwrap().round_trips.as_mut().unwrap();
+            measured.extend(IDS[1..].iter().copied().zip(round_trips.map(Duration::from_millis)));
+            IDS.map(|member| delays.is_slow(member))
+        };
+
+        assert_eq!(slow_members([2, 900]), [false, false, true]);
+        assert_eq!(slow_members([200, 900]), [true, false, false]);
     }
 }
