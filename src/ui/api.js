@@ -44,10 +44,11 @@ async function failure(response) {
 	return new Failure(response.status, message || `Status ${response.status}`, body.errorCode ?? body.code);
 }
 
+const basicAuth = ({ user: name, password }) => ({ Authorization: `Basic ${btoa(toBytes(`${name}:${password}`))}` });
+
 /** The headers with the login for these APIs. */
 async function authorization(apis) {
-	const headers = {};
-	if (apis.includes(2)) headers.Authorization = `Basic ${btoa(toBytes(`${login.user}:${login.password}`))}`;
+	const headers = apis.includes(2) ? basicAuth(login) : {};
 	if (apis.includes(3)) token ??= authenticate(login).catch(() => null);
 	const known = apis.includes(3) && (await token);
 	return known ? { ...headers, 'Grpc-Metadata-Token': known } : headers;
@@ -141,16 +142,16 @@ export async function permittedPrefixes() {
 
 /** Logs in. Returns a message if the password is known to be wrong. */
 export async function logIn(name, password) {
-	const before = login;
-	[login, token] = [{ user: name, password }, null];
+	// Other requests must not use the password before it is checked.
+	const entered = { user: name, password };
 	const apis = await lockedApis();
-	const checks = apis.map(api => (api === 3 ? authenticate(login) : list(2, '/', { limit: 1 })));
+	const listRoot = () => request(`/ui/ls?${toQuery({ api: 2, path: '/', limit: 1 })}`, { headers: basicAuth(entered) });
+	const checks = apis.map(api => (api === 3 ? authenticate(entered) : listRoot()));
 	const isRefused = (await Promise.allSettled(checks)).every(({ status }) => status === 'rejected');
 	// The v2 API doesn't tell a wrong password from a missing permission, which only root surely has.
-	if (isRefused && apis.length && (apis.includes(3) || name === 'root')) {
-		login = before;
-		return 'The user name or the password is wrong.';
-	}
+	if (isRefused && apis.length && (apis.includes(3) || name === 'root')) return 'The user name or the password is wrong.';
+
+	[login, token] = [entered, null];
 	sessionStorage.setItem(STORED, JSON.stringify(login));
 	return null;
 }

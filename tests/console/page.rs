@@ -106,6 +106,37 @@ fn the_login_lasts_as_long_as_the_tab_and_uses_no_cookies() {
 }
 
 #[test]
+fn a_request_during_a_login_does_not_use_the_unchecked_password() {
+    let mut browser = Browser::start();
+    let instance = Instance::new();
+    let _server = instance.start();
+    add_users(&mut instance.connect(), &["root"], &[]);
+    browser.open(&console_url(&instance));
+    browser.wait_for_text("Log in");
+
+    let both = "[api.logIn('root', 'wrong'), api.list(3, '/').catch(error => error.message)]";
+    let messages = browser.evaluate(&format!("import('/ui/api.js').then(api => Promise.all({both}))"));
+    assert_eq!(messages, json!(["The user name or the password is wrong.", "The v3 API requires a login"]));
+}
+
+#[test]
+fn the_password_of_root_is_checked_if_only_the_v2_api_has_auth() {
+    let mut browser = Browser::start();
+    let instance = Instance::new();
+    let _server = instance.start();
+    let mut client = instance.connect();
+    assert_eq!(client.request("PUT", "/v2/auth/users/root", r#"{"user":"root","password":"root"}"#).status, 201);
+    assert_eq!(client.request("PUT", "/v2/auth/enable", "").status, 200);
+    browser.open(&console_url(&instance));
+    browser.wait_for_text("Log in");
+
+    let mut problem_with =
+        |password| browser.evaluate(&format!("import('/ui/api.js').then(api => api.logIn('root', '{password}'))"));
+    assert_eq!(problem_with("wrong"), "The user name or the password is wrong.");
+    assert_eq!(problem_with("root"), json!(null));
+}
+
+#[test]
 fn a_failed_member_is_named() {
     let mut browser = Browser::start();
     let mut cluster = start_cluster(["one", "two", "three"]);
