@@ -122,19 +122,23 @@ fn the_log_names_the_changes_that_either_program_has_received() {
     cluster.hand_over_to(0);
     cluster.replace(1, Ringd);
 
+    // A member that comes from etcd 3.5 or later logs JSON.
+    let is_json = cluster.etcd.minor >= 5;
+    let in_log = |text: &str| if is_json { text.replace('"', "\\\"") } else { text.to_owned() };
+
     cluster.add_users(&["root"]);
-    cluster.wait_for_log(1, r#"added the v3 user "root"; asked by a client through an etcd member"#);
+    cluster.wait_for_log(1, &in_log(r#"added the v3 user "root"; asked by a client through an etcd member"#));
     if cluster.etcd.minor < 6 {
         let user = r#"{"user":"al","password":"s3cret"}"#;
         assert!(cluster.v2_status(1, "", "PUT /v2/auth/users/al", user) < 300);
-        cluster.wait_for_log(1, r#"set the v2 user "al"; asked by a client at 127.0.0.1 through member "#);
+        cluster.wait_for_log(1, &in_log(r#"set the v2 user "al"; asked by a client at 127.0.0.1 through member "#));
     }
 
     cluster.add_learner(0);
     cluster.wait_for_log(1, " as a learner with the peer URLs ");
     cluster.enable_auth();
     cluster.call(0, &AuthUserAddRequest { name: "bo".into(), password: "s3cret".into(), ..Default::default() });
-    cluster.wait_for_log(1, r#"added the v3 user "bo"; asked by the user "root" through an etcd member"#);
+    cluster.wait_for_log(1, &in_log(r#"added the v3 user "bo"; asked by the user "root" through an etcd member"#));
     assert!(!cluster.log(1).contains("s3cret") && !cluster.log(1).contains("$2a$"), "{}", cluster.log(1));
 }
 
