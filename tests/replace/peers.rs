@@ -82,6 +82,8 @@ fn a_snapshot_of_etcd_is_installed_in_both_directories() {
     cluster.launch(2, Ringd);
     cluster.wait_for_exit(2);
     assert!(cluster.log(2).contains("permanently removed"));
+    // Without a rejoin, each start with this directory ends in the same way.
+    assert!(cluster.log(2).contains("If it was removed in a trial, or has --ringd-rejoin=false, first move its data"));
 }
 
 #[test]

@@ -400,7 +400,8 @@ impl LocalMember {
                 tracing::error!("the member has been permanently removed from the cluster");
                 tracing::info!(
                     "the cause is `member remove`, or --force-new-cluster on another member, which may lack writes that this \
-                     one has. To join again, add a new member with the same peer URL, and start this one"
+                     one has. To join again, add a new member with the same peer URL, and start this one. If it was \
+                     removed in a trial, or has --ringd-rejoin=false, first move its data directory aside"
                 );
             }
             Notice::CanStop => self.signals.may_leave.notify(),
