@@ -170,6 +170,14 @@ impl Operator {
         self.change_members();
         self.wait_for_data(&self.hosts.members());
         self.hosts.is_trial = false;
+
+        // The directories of removed members stay in the trial, in which there is no rejoin.
+        for host in self.hosts.cluster.all() {
+            if !self.hosts.hosts[host].is_member {
+                self.wait_for_removed(host);
+                self.discard_data(host);
+            }
+        }
         Some(())
     }
 }
