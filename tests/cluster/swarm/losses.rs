@@ -7,14 +7,13 @@ use std::fs;
 use std::path::Path;
 
 use ringd_storage::log::format::parse_segment_name;
+use ringd_storage::snapshot::TRAILER_BYTES;
 use ringd_testkit::flip_bit;
 
 use super::operator::Operator;
 use super::record::Cause;
 use crate::cluster::common::FIRST_FRAME;
 
-/// In the header of a snapshot.
-const SNAPSHOT_HEADER: u64 = 20;
 /// The extension of a directory from before a rejoin.
 const OLD: &str = "old";
 
@@ -34,9 +33,9 @@ impl Operator {
         let member_dir = self.hosts.data_dir(member).join("member");
         let wal_dir = self.hosts.hosts[member].wal_dir.clone().unwrap_or_else(|| member_dir.join("wal"));
         if self.random.one_in(2)
-            || damage_files(&member_dir.join("snap"), |name| name.ends_with(".snap"), SNAPSHOT_HEADER) == 0
+            || damage_files(&member_dir.join("snap"), |name| name.ends_with(".snap"), end_of_last_block) == 0
         {
-            damage_files(&wal_dir, |name| parse_segment_name(name).is_some(), FIRST_FRAME);
+            damage_files(&wal_dir, |name| parse_segment_name(name).is_some(), |_| FIRST_FRAME);
         }
         Some(())
     }
@@ -95,8 +94,16 @@ impl Operator {
     }
 }
 
+/// The last byte before the footer of a snapshot. Earlier bytes may belong to long values, which are repaired without a rejoin.
+fn end_of_last_block(snapshot: &Path) -> u64 {
+    let bytes = fs::read(snapshot).expect("a snapshot");
+    let footer_offset = bytes[bytes.len() - TRAILER_BYTES..].first_chunk().expect("a trailer");
+    // A layer without changes has no block.
+    u64::from_le_bytes(*footer_offset).saturating_sub(1)
+}
+
 /// Returns the number of damaged files.
-fn damage_files(directory: &Path, is_wanted: fn(&str) -> bool, offset: u64) -> usize {
+fn damage_files(directory: &Path, is_wanted: fn(&str) -> bool, offset: fn(&Path) -> u64) -> usize {
     let entries = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.expect("a file"));
     let wanted = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
     let files: Vec<_> = wanted.map(|entry| entry.path()).collect();
@@ -104,7 +111,7 @@ fn damage_files(directory: &Path, is_wanted: fn(&str) -> bool, offset: u64) -> u
         // Archives and backups may have hard links to the file, which stand for copies on other disks.
         let copy = file.with_extension("copy");
         fs::copy(file, &copy).expect("a copy");
-        flip_bit(&copy, offset);
+        flip_bit(&copy, offset(&copy));
         rename(&copy, file);
     }
     files.len()
