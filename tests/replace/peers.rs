@@ -1,9 +1,10 @@
 //! etcd's protocol between members: streams, single messages, snapshots, and the requests that are refused.
 
-use std::thread::scope;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
 
-use ringd_messages::v3::MemberRemoveRequest;
-use ringd_testkit::v3::put_request;
+use ringd_messages::v3::*;
+use ringd_testkit::v3::{put_request, txn_request};
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_until};
 
 use super::replacement::Program::{Etcd, Ringd};
@@ -32,6 +33,16 @@ fn ask(cluster: &Replacement, member: usize, request: &str, ids: [u64; 3], body:
     client.receive()
 }
 
+fn write_many_entries(cluster: &Replacement) {
+    scope(|scope| {
+        for _ in 0..WRITERS {
+            let client = cluster.grpc(0);
+            let put = move |_| wait_until("a write", || client.call(&put_request("k", "v")).is_ok());
+            scope.spawn(move || (0..ENTRIES_FOR_A_SNAPSHOT / WRITERS).for_each(put));
+        }
+    });
+}
+
 fn cluster_id(cluster: &Replacement) -> u64 {
     cluster.status(0).header.unwrap().cluster_id
 }
@@ -45,13 +56,7 @@ fn a_snapshot_of_etcd_is_installed_in_both_directories() {
 
     let long = "x".repeat(1_200_000);
     cluster.put(0, "in the snapshot", &long);
-    scope(|scope| {
-        for _ in 0..WRITERS {
-            let client = cluster.grpc(0);
-            let put = move |_| wait_until("a write", || client.call(&put_request("k", "v")).is_ok());
-            scope.spawn(move || (0..ENTRIES_FOR_A_SNAPSHOT / WRITERS).for_each(put));
-        }
-    });
+    write_many_entries(&cluster);
     // etcd drops the entries in the background, after it has saved its snapshot.
     for member in [0, 1] {
         wait_until("etcd to drop the entries", || {
@@ -127,6 +132,46 @@ fn an_etcd_without_streams_elects_ringd_and_invalid_requests_are_refused() {
     cluster.start(0, Etcd);
     cluster.put(new, "k", "v");
     cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn a_member_that_replays_its_takeover_tells_a_new_member_of_no_trial() {
+    let mut cluster = plain_cluster(1, &["--election-timeout=1000"]);
+    cluster.is_manual = true;
+    cluster.start_etcd();
+    let long = "x".repeat(1000);
+    cluster.put(0, "long", &long);
+    cluster.replace(0, Ringd);
+    // A member only answers during its replay after an entry has waited for a value from the disk.
+    let compare = Compare {
+        key: "long".into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(CompareTargetUnion::Value(long.into())),
+        ..Compare::default()
+    };
+    cluster.call(
+        0,
+        &TxnRequest { compare: vec![compare], ..txn_request([RequestOpKind::RequestPut(put_request("k", "v"))]) },
+    );
+    write_many_entries(&cluster);
+    cluster.take_over(0, &["--yes"], Ok("ringd has taken over"));
+    cluster.add_voter(0);
+
+    cluster.kill(0);
+    cluster.launch(0, Ringd);
+    let address = cluster.nodes[0].peer_url.trim_start_matches("http://").parse().unwrap();
+    // The replay is over sooner than the pause of `wait_for`.
+    let begun = Instant::now();
+    let members = loop {
+        let response =
+            Client::connect(address, PATIENCE).and_then(|mut client| client.try_request("GET", "/members", ""));
+        if let Some(response) = response.ok().filter(|response| response.status == 200) {
+            break response;
+        }
+        assert!(begun.elapsed() < PATIENCE, "no list of members");
+        sleep(Duration::from_millis(1));
+    };
+    assert!(members.header("X-Raft-Term").is_some(), "a list without a term comes from a trial");
 }
 
 #[test]

@@ -512,6 +512,12 @@ impl Node {
         self.trial.has_takeover(&self.shared.replica)
     }
 
+    /// Whether a new member joins a trial. Like [`Self::known_members`], this follows committed entries that aren't applied yet.
+    #[doc(hidden)]
+    pub fn is_trial_current(&self) -> bool {
+        self.is_in_trial() && !self.trial.is_takeover_committed(&self.shared.replica)
+    }
+
     /// Whether a snapshot for another member must be a checkpoint in etcd's format.
     #[doc(hidden)]
     pub fn sends_checkpoints(&self) -> bool {

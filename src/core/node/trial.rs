@@ -156,6 +156,10 @@ impl Trial {
         self.stage == Stage::TakenOver || self.takeover.is_some_and(|position| replica.has_entry(position))
     }
 
+    pub(super) fn is_takeover_committed(&self, replica: &Replica) -> bool {
+        self.takeover.is_some_and(|position @ (_, index)| index <= replica.committed() && replica.has_entry(position))
+    }
+
     fn peer(&self, member: MemberId) -> Peer {
         self.peers.get(&member).copied().unwrap_or_default()
     }

@@ -433,7 +433,7 @@ fn etcd_replaces_a_takeover_that_only_the_leader_has() {
         if restarts {
             cluster.restart_in_trial(1, false);
         }
-        assert!(cluster.nodes[1].log_has_takeover());
+        assert!(cluster.nodes[1].log_has_takeover() && cluster.nodes[1].is_trial_current());
 
         cluster.restart_in_trial(2, false);
         cluster.report_programs(&[Etcd, Ringd, Etcd]);

@@ -49,7 +49,7 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
         }
         Route::PeerMembers => {
             // etcd sends no term, and a new member recognizes a trial by that.
-            let raft = (!node.is_in_trial()).then(|| raft_position(&node));
+            let raft = (!node.is_trial_current()).then(|| raft_position(&node));
             let head = ResponseHead { raft, lines: &peer_lines(), ..of_cluster };
             append_response(out, &head, |out| peer_members::render(out, node.known_members()));
         }
