@@ -8,7 +8,7 @@ use crate::io::fs::FsMedium;
 use crate::io::medium::{Access, Medium as _};
 use crate::log::format::{SnapshotMarker, parse_segment_name};
 use crate::log::scan::SegmentReader;
-use crate::snapshot::{self, LayerReader, snapshot_name};
+use crate::snapshot::{self, LayerReader, if_usable, snapshot_name};
 
 /// Keeps a snapshot from before `since` and everything after it, so all states since then can be restored.
 pub(super) fn expire(wal: &FsMedium, snap: &FsMedium, since: UnixNanos) -> io::Result<()> {
@@ -54,7 +54,7 @@ fn snapshots_before(snap: &FsMedium, start: SnapshotMarker) -> io::Result<Vec<St
     let (mut bases, mut unused) = (BTreeSet::new(), Vec::new());
     for (marker, name) in snapshot::list(snap)?.into_iter().rev() {
         if marker >= start || bases.contains(&marker) {
-            bases.extend(LayerReader::open(snap, &name).ok().and_then(|layer| layer.meta().base));
+            bases.extend(if_usable(LayerReader::open(snap, &name))?.and_then(|layer| layer.meta().base));
         } else {
             unused.push(name);
         }

@@ -19,6 +19,7 @@ use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
 use crate::log::format::{Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
 use crate::log::log_reader::LogReader;
+use crate::log::walk::WalkError;
 
 /// Ends the names of pieces whose segment was lost before it was archived.
 const ABANDONED_SUFFIX: &str = ".abandoned";
@@ -98,6 +99,7 @@ impl ArchiveWriter {
         Ok(Some(match owner {
             Ok(owner) if owner == self.identity => OtherLog::SameMember,
             Ok(owner) if owner.cluster == self.identity.cluster => OtherLog::Peer(owner.member),
+            Err(error @ WalkError::Io { .. }) => return Err(io::Error::other(error)),
             Ok(_) | Err(_) => OtherLog::Unrelated,
         }))
     }

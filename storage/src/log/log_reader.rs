@@ -12,6 +12,7 @@ use super::walk::{self, WalkError};
 use crate::ids::{RaftIndex, WalIndex};
 use crate::io::damage::DamageList;
 use crate::io::medium::Medium;
+use crate::snapshot::is_bad_sector;
 use crate::step::Step;
 
 #[derive(Debug)]
@@ -207,10 +208,11 @@ impl<M: Medium> LogReader<M> {
     }
 }
 
-/// Adds an error to the list if the error is damage. Fails with the error otherwise, and without a list.
+/// Adds an error to the list if it is damage or a bad sector. Fails with the error otherwise, and without a list.
 fn tolerate(error: WalkError, damage: Option<&DamageList>) -> Result<WalkError, WalkError> {
+    let is_bad = |reason: &Reason| matches!(reason, Reason::Unreadable(source) if is_bad_sector(source));
     match (&error, damage) {
-        (WalkError::Refused(found), Some(damage)) if found.reason.is_damage() => {
+        (WalkError::Refused(found), Some(damage)) if found.reason.is_damage() || is_bad(&found.reason) => {
             damage.add(&found.file, found.offset, &found.reason);
             Ok(error)
         }

@@ -35,7 +35,7 @@ use super::walk::{self, TailCut, Visitor, Walk, WalkError};
 use crate::ids::{RaftIndex, SegmentSeq, Term};
 use crate::io::medium::{Access, Medium, StoredFile};
 use crate::io::pages::PageBuffer;
-use crate::snapshot::{self, SnapshotError, SnapshotMeta};
+use crate::snapshot::{self, SnapshotError, SnapshotFault, SnapshotMeta, is_bad_sector};
 
 /// The explanation of a torn end in messages. Damage of the last frame looks the same, because no later frame proves that it
 /// was synced.
@@ -59,7 +59,7 @@ pub struct RecoveryStats {
     pub records: u64,
     /// The size of all frames.
     pub bytes: u64,
-    /// Newer snapshots that were not used: unreadable ones, those without a marker in the log, and those of another cluster.
+    /// Newer snapshots that were not used: damaged ones, those without a marker in the log, and those of another cluster.
     pub snapshots_passed_over: u64,
 }
 
@@ -326,7 +326,7 @@ pub fn recover<M: Medium>(wal_dir: M, snap_dir: &M, options: WalOptions) -> Resu
 pub type ReadSnapshot<'r> = &'r mut dyn FnMut(&str) -> Result<SnapshotMeta, SnapshotError>;
 
 /// Like [`recover`], but the caller reads the snapshots, so that it can load the state at the same time. `read` is called for
-/// the newest snapshot first, until it returns one that can be used.
+/// the newest snapshot first, until it returns one that can be used, or a read fails.
 pub fn recover_reading<M: Medium>(
     wal_dir: M,
     snap_dir: &M,
@@ -459,12 +459,25 @@ pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkE
 ///
 /// The snapshot only has damaged values if the log doesn't continue an older one that is intact.
 pub fn contents<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Contents, WalkError> {
-    let read_with = |read: ReadSnapshot<'_>| read_log(wal_dir, snap_dir, Some(Selection::ALL), &mut Vec::new(), read);
+    let read_with = |read: ReadSnapshot<'_>| {
+        let mut read = |name: &str| read(name).map_err(bad_sector_as_damage);
+        read_log(wal_dir, snap_dir, Some(Selection::ALL), &mut Vec::new(), &mut read)
+    };
     let (walk, log, snapshot) = read_with(&mut |name| snapshot::verify_state(snap_dir, name))
         .or_else(|_| read_with(&mut |name| snapshot::verify_blocks(snap_dir, name)))?;
     let identity = walk.segments.last().expect("a walk has a tail").header.identity;
     let (entries, _) = log.entries.map(Selected::finish).unwrap_or_default();
     Ok(Contents { identity, snapshot, entries, hard_state: log.log.hard_state })
+}
+
+/// For readers that change nothing, and save what a failing disk still supplies.
+fn bad_sector_as_damage(error: SnapshotError) -> SnapshotError {
+    match error.fault {
+        SnapshotFault::Io(source) if is_bad_sector(&source) => {
+            SnapshotError { fault: io::Error::new(io::ErrorKind::InvalidData, source).into(), ..error }
+        }
+        _ => error,
+    }
 }
 
 type LogContents = (Walk, Collector, Option<(SnapshotMeta, String)>);
@@ -481,15 +494,24 @@ fn read_log<M: Medium>(
     let mut candidates = snapshot::list(snap_dir).map_err(list)?;
     let must_catch_up = walk::names(wal_dir)?.must_catch_up;
     let mut damaged = snapshot::DamagedFiles::default();
+    let mut of_newer_version = None;
     loop {
         // Tries the snapshots from the newest to the oldest, and finally the log without a snapshot.
         let candidate = candidates.pop();
         let meta = match &candidate {
             None => None,
-            Some((_, name)) => match damaged.read(snap_dir, name, || read(name)) {
+            Some((marker, name)) => match damaged.read(snap_dir, name, || read(name)) {
                 Ok(meta) => Some(meta),
-                Err(message) => {
-                    passed_over.push(message);
+                Err(error) => {
+                    passed_over.push(error.to_string());
+                    match error.fault {
+                        _ if error.fault.is_damage() => {}
+                        // No checksum protects the version, so an older snapshot gets its chance.
+                        SnapshotFault::Version(_) => {
+                            of_newer_version = Some(Rejection::of_snapshot(error, marker.index))
+                        }
+                        _ => return Err(Rejection::of_snapshot(error, marker.index).into()),
+                    }
                     continue;
                 }
             },
@@ -526,6 +548,7 @@ fn read_log<M: Medium>(
 
         return match log.finish(passed_over) {
             Ok(()) => Ok((walked, log, meta.zip(candidate.map(|(_, name)| name)))),
+            Err(Reason::Gap { .. }) if let Some(rejection) = of_newer_version => Err(rejection.into()),
             Err(reason) => Err(reject(&log, reason)),
         };
     }

@@ -1,9 +1,11 @@
 //! How recovery reacts to damage: the table "Recovery" in `FORMAT.md`, and the reasons for refusing a log.
 
+use std::io;
+
 use super::format::HeaderError;
 use super::record::RecordError;
 use crate::ids::{RaftIndex, SegmentSeq, WalIndex};
-use crate::snapshot::WRITTEN_BY_NEWER;
+use crate::snapshot::{SnapshotError, SnapshotFault};
 
 #[doc(hidden)]
 pub use crate::compat::Refusal;
@@ -107,8 +109,9 @@ pub enum Reason {
         "the log ends at raft index {last}, but this member took a snapshot at {snapshot}: synced entries are missing"
     )]
     EndsBeforeSnapshot { last: RaftIndex, snapshot: RaftIndex },
+    /// A read of a segment or a snapshot has failed, or a snapshot has a newer version.
     #[error("it cannot be read: {0}")]
-    Unreadable(std::io::Error),
+    Unreadable(io::Error),
 }
 
 /// A damaged or unreadable log, which must not be used as it is. Nothing on the disk was changed.
@@ -132,33 +135,58 @@ pub struct Rejection {
 impl Rejection {
     #[must_use]
     pub fn new(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> Self {
-        let remedy = if reason.is_damage() {
-            "keep the directory as it is; `ringwal verify` on it says what can be done"
-        } else if reason.lacks_permission() {
-            "nothing is known to be damaged: give the files to the user of this process (chown -R), or run it as their owner"
-        } else {
-            "start the newer ringd that wrote it; `ringwal stat` shows the versions"
+        let remedy = reason.remedy().to_owned();
+        Self { file, offset, wal_index, raft_index, reason, remedy }
+    }
+
+    /// The rejection for a snapshot that may be intact, although this process can't read it.
+    pub(super) fn of_snapshot(SnapshotError { file, offset, fault }: SnapshotError, last: RaftIndex) -> Self {
+        debug_assert!(!fault.is_damage(), "a damaged snapshot is passed over");
+        let source = match fault {
+            SnapshotFault::Io(source) => source,
+            fault => io::Error::other(fault),
         };
-        Self { file, offset, wal_index, raft_index, reason, remedy: remedy.to_owned() }
+        Self::new(file, offset, WalIndex::ZERO, last, Reason::Unreadable(source))
     }
 }
 
 impl Reason {
-    /// Whether data is lost or damaged. Otherwise a newer version of ringd has written it, or it belongs to another user.
+    /// Whether the files themselves prove that data is lost or damaged. A failed read proves nothing, not even with `EIO`: the next
+    /// one may succeed.
     #[must_use]
     pub fn is_damage(&self) -> bool {
+        use HeaderError::{Crc, Field, Length, Magic, Short, Version};
         match self {
-            _ if self.lacks_permission() => false,
-            Self::Header(HeaderError::Version(_)) | Self::Record(_) => false,
-            Self::Gap { unusable, .. } => !unusable.iter().any(|why| why.contains(WRITTEN_BY_NEWER)),
-            _ => true,
+            Self::Header(Short | Magic | Crc | Field(_) | Length { .. })
+            | Self::HeaderMismatch { .. }
+            | Self::OtherFrame { .. }
+            | Self::DamagedButVouched { .. }
+            | Self::DamagedInSealed { .. }
+            | Self::Contradiction(_)
+            | Self::CommitPastEnd { .. }
+            | Self::Gap { .. }
+            | Self::NewestMissing { .. }
+            | Self::EndsBeforeSnapshot { .. } => true,
+            // No error of the operating system has this kind.
+            Self::Unreadable(error) => error.kind() == io::ErrorKind::InvalidData,
+            Self::Header(Version(_)) | Self::Record(_) => false,
         }
     }
 
-    /// Whether this process may not read a snapshot that the log needs.
-    fn lacks_permission(&self) -> bool {
-        let denied = std::io::Error::from(rustix::io::Errno::ACCESS).to_string();
-        matches!(self, Self::Gap { unusable, .. } if unusable.iter().any(|why| why.contains(&denied)))
+    fn remedy(&self) -> &'static str {
+        let is_newer = |error: &io::Error| error.get_ref().is_some_and(|inner| inner.is::<SnapshotFault>());
+        match self {
+            _ if self.is_damage() => "keep the directory as it is; `ringwal verify` on it says what can be done",
+            Self::Unreadable(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                "nothing is known to be damaged: give the files to the user of this process (chown -R), or run it as their owner"
+            }
+            Self::Unreadable(error) if !is_newer(error) => {
+                "nothing is known to be damaged: check the disk (`dmesg`) and the free memory, and try again. If the error \
+                 stays, keep the files: a member of a healthy cluster gets the data from the others when it starts on a new disk, \
+                 and `ringctl backup --salvage` saves what can be read"
+            }
+            _ => "start the newer ringd that wrote it; `ringwal stat` shows the versions",
+        }
     }
 }
 
@@ -168,15 +196,24 @@ fn passed_over(unusable: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[test]
-    fn a_snapshot_of_another_user_is_no_damage() {
-        let fault = std::io::Error::from(rustix::io::Errno::ACCESS).into();
-        let unusable = vec![crate::snapshot::SnapshotError { file: "1.snap".into(), offset: 0, fault }.to_string()];
-        let reason = Reason::Gap { first: RaftIndex::new(9), snapshot: RaftIndex::ZERO, unusable };
-        let rejection = Rejection::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
-        assert!(!rejection.reason.is_damage() && rejection.remedy.contains("chown"), "{rejection}");
+    fn a_snapshot_that_may_be_intact_is_no_damage_and_has_its_own_remedy() {
+        let failed = |errno| SnapshotFault::from(io::Error::from(errno));
+        let cases = [
+            (failed(Errno::ACCESS), "chown"),
+            (failed(Errno::PERM), "chown"),
+            (failed(Errno::NOMEM), "try again"),
+            (SnapshotFault::Version(99), "newer ringd"),
+        ];
+        for (fault, remedy) in cases {
+            let error = SnapshotError { file: "1.snap".into(), offset: 0, fault };
+            let rejection = Rejection::of_snapshot(error, RaftIndex::ZERO);
+            assert!(!rejection.reason.is_damage() && rejection.remedy.contains(remedy), "{rejection}");
+        }
     }
 
     #[test]

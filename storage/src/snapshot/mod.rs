@@ -236,9 +236,6 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The beginning of errors about files that this version can't read.
-pub(crate) const WRITTEN_BY_NEWER: &str = "written by a newer version of ringd";
-
 /// The reason why a snapshot file can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotFault {
@@ -246,8 +243,8 @@ pub enum SnapshotFault {
     #[error("it does not end like a snapshot")]
     Magic,
     #[error(
-        "{WRITTEN_BY_NEWER} (snapshot version {0}; this version reads up to {SNAPSHOT_VERSION_MAX}): install that \
-         version, or a later one"
+        "written by a newer version of ringd (snapshot version {0}; this version reads up to {SNAPSHOT_VERSION_MAX}): \
+         install that version, or a later one"
     )]
     Version(u32),
     #[error("the checksum of the {0} does not match")]
@@ -257,6 +254,29 @@ pub enum SnapshotFault {
     Layout(&'static str),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl SnapshotFault {
+    /// Whether the file is known to be damaged or missing.
+    pub(crate) fn is_damage(&self) -> bool {
+        use io::ErrorKind::{InvalidData, IsADirectory, NotFound};
+        match self {
+            Self::Magic | Self::Crc(_) | Self::Layout(_) => true,
+            Self::Io(error) => matches!(error.kind(), NotFound | IsADirectory | InvalidData),
+            Self::Version(_) => false,
+        }
+    }
+}
+
+/// Returns `None` for a file that this version can never use, and an error if another attempt may succeed.
+pub(crate) fn if_usable<T>(result: Result<T, SnapshotError>) -> io::Result<Option<T>> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(error) => match &error.fault {
+            SnapshotFault::Io(source) if !error.fault.is_damage() => Err(io::Error::new(source.kind(), error)),
+            _ => Ok(None),
+        },
+    }
 }
 
 /// An error in a snapshot file.
@@ -304,7 +324,7 @@ pub fn restore_names<M: Medium>(medium: &M) -> io::Result<()> {
         let Some(name) = broken.strip_suffix(".broken").filter(|name| parse_snapshot_name(name).is_some()) else {
             continue;
         };
-        if LayerReader::open(medium, broken).is_err() {
+        if if_usable(LayerReader::open(medium, broken))?.is_none() {
             continue;
         }
 

@@ -1,5 +1,7 @@
 //! Damages logs in memory in the ways that the recovery table of `FORMAT.md` lists, and in other ways.
 
+use std::io;
+
 use crate::common::{
     IDENTITY, SEGMENT_BYTES, append, begin_write, entry, options, publish_snapshot, recover_memory, sync,
 };
@@ -8,11 +10,13 @@ use ringd_storage::io::medium::Medium;
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
 use ringd_storage::log::format::{HardState, Identity, PAGE_BYTES, SnapshotMarker};
 use ringd_storage::log::prepare::{discard, prepare_spare};
-use ringd_storage::log::recover::{inspect, recover};
+use ringd_storage::log::recover::{inspect, recover, recover_reading};
 use ringd_storage::log::salvage::salvage;
 use ringd_storage::log::verdict::{Reason, Rejection};
 use ringd_storage::log::wal::Wal;
 use ringd_storage::log::walk::WalkError;
+use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
+use rustix::io::Errno;
 
 /// The size of a frame with an entry of `data` bytes, without its padding.
 const fn frame_bytes(data: u64) -> u64 {
@@ -418,4 +422,55 @@ fn a_log_without_a_marker_of_the_newest_segment_is_recovered() {
     let recovered = recover(disk.clone(), &snaps, options(SEGMENT_BYTES)).unwrap();
     assert_eq!(recovered.entries.len(), 3);
     assert!(disk.list().unwrap().contains(&note), "recovery creates the marker");
+}
+
+#[test]
+fn a_failed_read_of_a_segment_is_no_damage() {
+    for (segment, offset) in [(0, 0), (0, PAGE_BYTES), (3, 0), (3, PAGE_BYTES)] {
+        let (disk, snaps) = long_lived(false);
+        let name = disk.list().unwrap().remove(segment);
+        assert!(disk.fail_reads(&name, offset..offset + 1));
+
+        let Err(WalkError::Refused(rejection)) = recover(disk, &snaps, options(SEGMENT_BYTES)) else {
+            panic!("{name}")
+        };
+        assert!(!rejection.reason.is_damage() && rejection.remedy.contains("try again"), "{rejection}");
+    }
+}
+
+#[test]
+fn a_failed_read_of_a_snapshot_ends_the_recovery_and_is_no_damage() {
+    for needs_snapshot in [false, true] {
+        for errno in [Errno::NOMEM, Errno::IO, Errno::MFILE, Errno::STALE, Errno::TIMEDOUT, Errno::PERM] {
+            let (disk, snaps) = long_lived(needs_snapshot);
+            let mut read = |name: &str| {
+                Err(SnapshotError { file: name.to_owned(), offset: 0, fault: io::Error::from(errno).into() })
+            };
+
+            let result = recover_reading(disk, &snaps, options(SEGMENT_BYTES), &mut read);
+            let Err(WalkError::Refused(rejection)) = result else { panic!("{errno}: the snapshot is passed over") };
+            assert!(!rejection.reason.is_damage() && rejection.file.ends_with(".snap"), "{rejection}");
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_its_chance_if_its_name_cannot_be_restored() {
+    let (disk, snaps) = long_lived(true);
+    let (name, broken) = (first_name(&snaps), format!("{}.broken", first_name(&snaps)));
+    snaps.rename(&name, &broken).unwrap();
+    assert!(snaps.fail_reads(&broken, 0..u64::MAX));
+
+    let error = recover(disk, &snaps, options(SEGMENT_BYTES)).err().unwrap();
+    assert!(matches!(error, WalkError::Io { .. }), "{error}");
+}
+
+#[test]
+fn the_path_of_a_snapshot_does_not_decide_whether_it_is_damaged() {
+    let (disk, snaps) = long_lived(true);
+    let file = "written by a newer version of ringd/1.snap";
+    let mut read = |_: &str| Err(SnapshotError { file: file.to_owned(), offset: 0, fault: SnapshotFault::Magic });
+
+    let result = recover_reading(disk, &snaps, options(SEGMENT_BYTES), &mut read);
+    assert!(matches!(result, Err(WalkError::Refused(rejection)) if rejection.reason.is_damage()));
 }
