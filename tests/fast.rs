@@ -129,6 +129,7 @@ pub mod tools {
     mod backup;
     mod change_index;
     mod damaged_history;
+    mod damaged_old_entries;
     mod damaged_values;
     mod decoded_history;
     mod erase_history;

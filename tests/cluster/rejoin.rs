@@ -14,7 +14,7 @@ use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
 
-use super::common::{FIRST_FRAME, SOME, damage_log};
+use super::common::{SOME, damage_log, needed_byte};
 use super::load::Load;
 use crate::tls::common::mutual_flags;
 
@@ -368,7 +368,9 @@ fn a_log_on_its_own_disk_is_replaced() {
     let mut cluster = with_key(cluster.started());
 
     let lose = || fs::remove_dir_all(&wal_dir).expect("a log");
-    let damage = || files(&wal_dir, "wal").iter().for_each(|segment| flip_bit(segment, FIRST_FRAME));
+    let snap_dir = path(&cluster, 0, "snap");
+    let damage =
+        || files(&wal_dir, "wal").iter().for_each(|segment| flip_bit(segment, needed_byte(segment, &snap_dir)));
     for fault in [&lose as &dyn Fn(), &damage] {
         put(&cluster, 0, "new");
         cluster.kill(0);

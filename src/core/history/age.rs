@@ -1,6 +1,7 @@
 //! Finds out from a log how old a state is.
 
 use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::record::{EntryKind, Record};
@@ -38,7 +39,7 @@ pub fn end_time(wal: &impl Medium) -> Option<UnixNanos> {
 fn last_times(wal: &impl Medium, last: RaftIndex) -> LastTimes {
     let (mut times, mut covered) = (LastTimes::default(), RaftIndex::new(last.get().saturating_sub(1)));
     for _ in 0..SEGMENTS_MAX {
-        let Ok(mut log) = LogReader::open(wal.clone(), covered) else { break };
+        let Ok(mut log) = LogReader::open_with(wal.clone(), covered, Some(&DamageList::default())) else { break };
         covered = RaftIndex::new(log.first_raft_index().get().saturating_sub(2));
 
         let mut is_done = false;

@@ -31,7 +31,7 @@ use ringd_storage::payload::{FormatLevel, MemberRecord, ProposalId};
 use ringd_storage::snapshot::{self, SnapshotError, SnapshotMeta, SnapshotWriter, push_item};
 
 pub use log::LogHistory;
-pub(crate) use log::{first_entry, oldest_start};
+pub(crate) use log::{first_entry, oldest_start, open_log};
 #[doc(hidden)]
 pub use requests::Certainty;
 pub(super) use writes::deleted_ranges;
@@ -547,8 +547,11 @@ pub enum HistoryError {
     /// An entry or the items of a snapshot are invalid.
     #[error("{0}")]
     State(String),
-    /// The member has received a snapshot from the leader instead of the requested entries.
-    #[error("this moment is missing in the log: this member was behind, and got a snapshot up to raft index {0}")]
+    /// The member has received a snapshot from the leader instead of the requested entries, or they are damaged.
+    #[error(
+        "this moment is missing in the log: this member was behind, and got a snapshot up to raft index {0}, or its log is \
+         damaged before that index"
+    )]
     Missed(RaftIndex),
     /// The requested point precedes the log.
     #[error("this moment precedes the log, which begins after index {}, rev:{}, raft:{}", .0.index, .0.revision, .0.after)]

@@ -7,6 +7,7 @@ use ringd_storage::archive::ID_NAME;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::etcd::import::InitialMember;
 use ringd_storage::ids::{ClusterId, EtcdIndex, RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::recover;
@@ -44,7 +45,11 @@ impl ArchivedLog {
         let dirs = ReadOnlyDirs::find(path).map_err(|error| format!("{}: {error}", path.display()))?;
         // A download has no directory for snapshots if there were none.
         let (snap, wal) = (dirs.snap.unwrap_or_else(|| dirs.wal.clone()), dirs.wal);
-        let found = recover::inspect(&wal, &snap).map_err(|error| unusable(path, &error))?;
+        let skipped = DamageList::default();
+        let found = recover::inspect_listing(&wal, &snap, &skipped).map_err(|error| unusable(path, &error))?;
+        for damage in skipped.take() {
+            tracing::warn!("{damage}. A snapshot contains these entries, so a restore lacks nothing");
+        }
         if found.last == RaftIndex::ZERO {
             return Err(format!("{}: its log has no entries. Choose the archive of another member", path.display()));
         }

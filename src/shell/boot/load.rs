@@ -6,9 +6,10 @@
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use ringd_storage::io::damage::{Damage, DamageList};
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium as _;
-use ringd_storage::log::recover::{Recovered, Selection, recover_selecting};
+use ringd_storage::log::recover::{Recovered, Selection, recover_listing};
 use ringd_storage::log::wal::WalOptions;
 use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, SnapshotReader};
 
@@ -71,7 +72,7 @@ impl ItemBatch {
 /// `on_progress` is called after each batch. Also returns the files that contain the long values of the state.
 ///
 /// # Errors
-/// The errors of [`recover_selecting`], a snapshot with invalid items, or a process that needs more than `memory_max` bytes.
+/// The errors of [`recover_listing`], a snapshot with invalid items, or a process that needs more than `memory_max` bytes.
 pub async fn recover(
     wal_dir: FsMedium,
     snap_dir: &FsMedium,
@@ -80,11 +81,12 @@ pub async fn recover(
     on_progress: impl Fn(LoadProgress),
 ) -> Result<(Recovered<FsMedium>, State, LoadedSnapshot), StartError> {
     let (sender, mut messages) = sync_channel(BATCHES_MAX);
-    let medium = snap_dir.clone();
+    let skipped = DamageList::default();
+    let (medium, listed) = (snap_dir.clone(), skipped.clone());
     // Spawned, because the thread must start before the result is awaited.
     let recovering = glommio::spawn_local(glommio::executor().spawn_blocking(move || {
         let mut read = |name: &str| read(&medium, name, &sender);
-        recover_selecting(wal_dir, &medium, options, selection, &mut read)
+        recover_listing(wal_dir, &medium, options, selection, &mut read, &listed)
     }));
 
     let (mut loading, mut files) = (Ok(StateLoader::new(store_options)), None);
@@ -122,6 +124,13 @@ pub async fn recover(
     }
 
     let recovered = recovering.await?;
+    for Damage { file, offset, what } in skipped.take() {
+        tracing::warn!(
+            "skipped old entries that a snapshot contains, because {file} is damaged at offset {offset}: {what}. No data is \
+             lost, but the key history of this member has a gap. Check the disk"
+        );
+    }
+
     let state = match &recovered.snapshot {
         None => State::empty(store_options),
         Some((_, name)) => loading

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::pieces::{self, Piece};
@@ -18,7 +19,9 @@ use crate::ids::{MemberId, RaftIndex, SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
 use crate::log::format::{Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
+use crate::log::frames::Frames;
 use crate::log::log_reader::LogReader;
+use crate::log::scan::{OpenError, SegmentReader};
 use crate::log::walk::WalkError;
 
 /// Ends the names of pieces whose segment was lost before it was archived.
@@ -148,12 +151,44 @@ impl ArchiveWriter {
 
         let Some((path, file)) = self.open_segment(seq)? else { return Ok(true) };
         for (offset, bytes) in samples {
+            let own = read_vec(&file, offset, bytes.len())?;
+            if own == bytes {
+                continue;
+            }
+
+            // Recovery skips damage in old entries, and such bytes say nothing about the log.
+            let holes = self.holes(&file, seq)?;
+            let is_in_hole = |at: usize| holes.iter().any(|hole| hole.contains(&(offset + at as u64)));
+            let differs = (0..bytes.len()).any(|at| own.get(at) != Some(&bytes[at]) && !is_in_hole(at));
             // A file that has lost its name may have become another segment.
-            if read_vec(&file, offset, bytes.len())? != bytes && path.exists() {
+            if differs && path.exists() {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// The damaged parts of the member's segment `seq`, behind which its log continues.
+    fn holes(&self, file: &FsFile, seq: SegmentSeq) -> io::Result<Vec<Range<u64>>> {
+        let open = |file| match SegmentReader::open(file) {
+            Ok(segment) => Ok(Some(segment)),
+            Err(OpenError::Header(_)) => Ok(None),
+            Err(OpenError::Io(error)) => Err(error),
+        };
+        let Some(mut frames) = open(file.clone())?.map(Frames::new) else { return Ok(Vec::from([0..u64::MAX; 1])) };
+
+        let mut holes = Vec::new();
+        loop {
+            frames.try_for_each(|frame| frame.map(drop))?;
+            let Some(frame) = frames.after_damage()? else { break };
+            holes.push(frames.offset()..frame.offset);
+            frames.pass(&frame);
+        }
+
+        if let Some((_, successor)) = self.open_segment(seq.next())? {
+            holes.extend(open(successor)?.map(|next| frames.offset()..next.header().prev_end));
+        }
+        Ok(holes)
     }
 
     /// Opens a segment that the member has, or that waits for the archive.

@@ -3,8 +3,9 @@
 
 use std::io;
 
-use super::format::{Identity, parse_segment_name};
+use super::format::{Identity, SnapshotMarker, parse_segment_name};
 use super::frames::{Found, Frames};
+use super::hole::HoleEnd;
 use super::record::Record;
 use super::scan::OpenError;
 use super::verdict::{Reason, Rejection};
@@ -28,6 +29,12 @@ pub struct LogReader<M: Medium> {
     skips: u64,
     /// Whether the rest of the newest segment was searched for frames behind damage. A running node appends only valid ones.
     is_end_checked: bool,
+    /// See [`LogReader::open_bridging`].
+    snapshots: Vec<SnapshotMarker>,
+    /// The snapshot that stands for a hole before the first frame.
+    first_bridge: Option<SnapshotMarker>,
+    /// The commit index in the frames so far.
+    commit: RaftIndex,
 }
 
 impl<M: Medium> LogReader<M> {
@@ -47,13 +54,43 @@ impl<M: Medium> LogReader<M> {
         for (skips, name) in (0..).zip(later.iter().chain(earlier.iter().rev())) {
             match open(&medium, name) {
                 Ok(frames) => {
-                    let (raft, damage) = (frames.segment.header().first_raft_index, damage.cloned());
-                    return Ok(Self { name: name.clone(), medium, frames, raft, damage, skips, is_end_checked: false });
+                    return Ok(Self { damage: damage.cloned(), skips, ..Self::new(medium, name.clone(), frames) });
                 }
                 Err(error) => failure = tolerate(error, damage)?,
             }
         }
         Err(failure)
+    }
+
+    /// Like [`LogReader::open`], but passes the damage that recovery would skip with one of the sorted `snapshots`. In its place,
+    /// the reader returns the marker of the oldest such snapshot, as if that had come from the leader.
+    #[doc(hidden)]
+    pub fn open_bridging(medium: M, covered: RaftIndex, snapshots: Vec<SnapshotMarker>) -> Result<Self, WalkError> {
+        let (mut reader, first_bridge) = match Self::open(medium.clone(), covered) {
+            Ok(reader) => (reader, None),
+            Err(error) => {
+                let (name, frames, marker) = bridge(&medium, &snapshots, error)?;
+                (Self::new(medium, name, frames), Some(marker))
+            }
+        };
+        (reader.snapshots, reader.first_bridge) = (snapshots, first_bridge);
+        Ok(reader)
+    }
+
+    fn new(medium: M, name: String, frames: Frames<M::File>) -> Self {
+        let header = *frames.segment.header();
+        Self {
+            medium,
+            name,
+            frames,
+            raft: header.first_raft_index,
+            damage: None,
+            skips: 0,
+            is_end_checked: false,
+            snapshots: Vec::new(),
+            first_bridge: None,
+            commit: header.hard_state.commit,
+        }
     }
 
     /// Rises whenever frames are skipped.
@@ -76,13 +113,35 @@ impl<M: Medium> LogReader<M> {
     /// # Errors
     /// `NotFound` if the node has removed or recycled the segment, or the next one, while the log was read.
     pub fn read_frame(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<Step, WalkError> {
+        if let Some(marker) = self.first_bridge.take() {
+            visit(Record::SnapshotMarker { marker, replaces_log: true });
+            return Ok(Step::More);
+        }
+
         let result = match self.read_next(visit) {
-            Ok(Step::Done) if self.damage.is_some() && !self.is_end_checked => {
+            Ok(Step::Done) if !self.is_end_checked && self.may_pass_hole() => {
                 self.check_end().inspect(|()| self.is_end_checked = true).map(|()| Step::Done)
             }
             result => result,
         };
-        result.or_else(|error| tolerate(error, self.damage.as_ref()).and_then(|_| self.skip_damage()))
+        match result {
+            Err(error) if self.damage.is_some() => {
+                tolerate(error, self.damage.as_ref()).and_then(|_| self.skip_damage())
+            }
+            Err(error) => {
+                let marker;
+                (self.name, self.frames, marker) = bridge(&self.medium, &self.snapshots, error)?;
+                visit(Record::SnapshotMarker { marker, replaces_log: true });
+                Ok(Step::More)
+            }
+            result => result,
+        }
+    }
+
+    /// Whether it is worth reading the rest of the newest segment, where a hole looks like the end of the log. Committed entries are
+    /// never replaced, so no snapshot covers a hole behind later ones.
+    fn may_pass_hole(&self) -> bool {
+        self.damage.is_some() || self.snapshots.last().is_some_and(|newest| self.commit <= newest.index)
     }
 
     /// Moves to the next valid frame. Is done if there is none.
@@ -159,12 +218,14 @@ impl<M: Medium> LogReader<M> {
             Ok(records) => records,
             Err(error) => return Err(self.unreadable(error)),
         };
-        let (mut raft, mut broken) = (self.raft, None);
+        let (mut raft, mut commit, mut broken) = (self.raft, self.commit, None);
         for record in records {
             match record {
                 Ok(record) => {
-                    if let Record::Entry(entry) = &record {
-                        raft = entry.index.next();
+                    match &record {
+                        Record::Entry(entry) => raft = entry.index.next(),
+                        Record::HardState(state) => commit = state.commit,
+                        Record::SnapshotMarker { .. } => {}
                     }
                     visit(record);
                 }
@@ -172,7 +233,7 @@ impl<M: Medium> LogReader<M> {
             }
         }
 
-        self.raft = raft;
+        (self.raft, self.commit) = (raft, commit);
         if let Some(error) = broken {
             return Err(self.rejection(frame.offset, Reason::Record(error)));
         }
@@ -205,6 +266,30 @@ impl<M: Medium> LogReader<M> {
 
     fn rejection(&self, offset: u64, reason: Reason) -> WalkError {
         Rejection::new(self.medium.path_of(&self.name), offset, self.frames.wal_index(), self.raft, reason).into()
+    }
+}
+
+/// Opens the log behind the hole that has caused `error`. Returns the name of the segment, its frames, and the snapshot that covers
+/// the hole. Fails with the error if there is no such snapshot.
+fn bridge<M: Medium>(
+    medium: &M,
+    snapshots: &[SnapshotMarker],
+    mut error: WalkError,
+) -> Result<(String, Frames<M::File>, SnapshotMarker), WalkError> {
+    loop {
+        let end = match &error {
+            WalkError::Refused(damage) if !snapshots.is_empty() => HoleEnd::find(medium, damage)?,
+            _ => None,
+        };
+        let Some((marker, end)) = end.and_then(|end| Some((end.covering(snapshots)?, end))) else { return Err(error) };
+
+        match open(medium, &end.name) {
+            Ok(mut frames) => {
+                end.frame.inspect(|frame| frames.continue_at(frame));
+                return Ok((end.name, frames, marker));
+            }
+            Err(next) => error = next,
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 pub mod finder;
 pub mod format;
 pub mod frames;
+mod hole;
 #[doc(hidden)]
 pub mod live;
 pub mod log_reader;

@@ -4,6 +4,7 @@
 //!
 //! Everything here blocks. The caller must hold the lock of the directory, except for [`inspect`] and [`contents`].
 //!
+//! - Damaged frames are skipped if the snapshot has their entries (`hole.rs`), and if the term and the vote are certain.
 //! - Nothing is changed on the disk before the whole log was read and accepted.
 //! - The newest segment is synced, and removed from the page cache, before it is read: after a failed sync, the page cache has
 //!   data that never reached the disk, and a page that was read during a direct write may lack frames.
@@ -21,6 +22,7 @@ use super::format::{
     FrameHeader, HardState, Identity, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SnapshotMarker, TAIL_CUT_NAME,
     TEMPORARY_SUFFIX, align_page, parse_newest_name, parse_segment_name, parse_spare_name,
 };
+use super::hole::HoleEnd;
 use super::outline::Outline;
 use super::positions::{Positions, Stretch};
 use super::prepare::{PACE_BYTES, PrepareError, Spare, adopt, is_no_space, prepare_spare};
@@ -32,7 +34,8 @@ use super::sync::{SyncError, note_newest};
 use super::verdict::{Reason, Rejection};
 use super::wal::{AppendError, LogState, SPARES_MAX, Wal, WalOptions};
 use super::walk::{self, TailCut, Visitor, Walk, WalkError};
-use crate::ids::{RaftIndex, SegmentSeq, Term};
+use crate::ids::{MemberId, RaftIndex, SegmentSeq, Term};
+use crate::io::damage::DamageList;
 use crate::io::medium::{Access, Medium, StoredFile};
 use crate::io::pages::PageBuffer;
 use crate::snapshot::{self, SnapshotError, SnapshotFault, SnapshotMeta, is_bad_sector};
@@ -192,8 +195,10 @@ impl Selected {
 struct Collector {
     /// The last entry of the snapshot.
     base: RaftIndex,
-    /// No segment was read yet.
+    /// No segment was read yet, or none since a hole that ends with a segment.
     is_before_first: bool,
+    /// The walk continues behind a hole in the segment that is being read.
+    is_in_segment: bool,
     /// The index of the first entry after `base`, and the number of entries without a gap from there on.
     kept: (RaftIndex, u64),
     /// The entries themselves, if the caller needs them.
@@ -205,6 +210,10 @@ struct Collector {
     /// The term of the last entry.
     last_term: Term,
     markers: Vec<SnapshotMarker>,
+    /// The damage that was skipped.
+    holes: Vec<(Rejection, HoleEnd)>,
+    /// A hole may hide a later term or vote than those in `log`.
+    may_lack_vote: bool,
     stats: RecoveryStats,
 }
 
@@ -212,9 +221,21 @@ impl Visitor for Collector {
     fn segment(&mut self, _path: &str, header: &crate::log::format::SegmentHeader, _bytes: u64) {
         self.stats.segments += 1;
         self.segment = header.seq;
+        self.markers.extend(header.snapshot);
+        self.log.add_snapshot(header.snapshot);
+
+        // A segment that is entered in its middle has its header before the hole.
+        if std::mem::take(&mut self.is_in_segment) {
+            self.stats.segments -= 1;
+            return;
+        }
+        if std::mem::take(&mut self.may_lack_vote) {
+            self.log.hard_state = header.hard_state;
+        }
         if !std::mem::replace(&mut self.is_before_first, false) {
             return;
         }
+
         let before = RaftIndex::new(header.first_raft_index.get() - 1);
         self.log = LogState {
             last: before,
@@ -223,7 +244,6 @@ impl Visitor for Collector {
             hard_state: header.hard_state,
             snapshot: header.snapshot,
         };
-        self.markers.extend(header.snapshot);
     }
 
     fn frame(&mut self, offset: u64, frame: &FrameHeader, records: Records<'_>) -> Result<(), Reason> {
@@ -237,7 +257,7 @@ impl Visitor for Collector {
                     self.positions.add(Stretch { first: entry.index, segment: self.segment, offset }, entry.index);
                 }
                 Record::HardState(state) => {
-                    self.log.hard_state = state;
+                    (self.log.hard_state, self.may_lack_vote) = (state, false);
                     self.log.term = self.log.term.max(state.term);
                 }
                 Record::SnapshotMarker { marker, replaces_log } => self.marker(marker, replaces_log)?,
@@ -278,12 +298,8 @@ impl Collector {
 
     fn marker(&mut self, marker: SnapshotMarker, replaces_log: bool) -> Result<(), Reason> {
         if replaces_log {
-            self.kept = (RaftIndex::ZERO, 0);
-            self.entries.iter_mut().for_each(|entries| entries.truncate(RaftIndex::ZERO));
-            self.log.last = marker.index;
+            self.begin_after(marker.index, marker.term);
             self.last_term = marker.term;
-            self.log.max = self.log.max.max(marker.index);
-            self.log.term = self.log.term.max(marker.term);
         } else if marker.index > self.log.last {
             let what = format!("a snapshot of raft index {} in a log that ends at {}", marker.index, self.log.last);
             return Err(Reason::Contradiction(what));
@@ -291,6 +307,59 @@ impl Collector {
         self.log.add_snapshot(Some(marker));
         self.markers.push(marker);
         Ok(())
+    }
+
+    /// Forgets all entries. The next one follows `last`.
+    fn begin_after(&mut self, last: RaftIndex, term: Term) {
+        self.kept = (RaftIndex::ZERO, 0);
+        self.entries.iter_mut().for_each(|entries| entries.truncate(RaftIndex::ZERO));
+        self.log.last = last;
+        self.log.max = self.log.max.max(last);
+        self.log.term = self.log.term.max(term);
+    }
+
+    /// Reads the log, and skips the holes that the snapshot covers.
+    fn read<M: Medium>(&mut self, wal_dir: &M) -> Result<Walk, WalkError> {
+        let mut start = None;
+        let walked = loop {
+            let damage = match walk::walk_from(wal_dir, start.as_ref(), self) {
+                Err(WalkError::Refused(damage)) => *damage,
+                result => break result?,
+            };
+            let Some(end) = HoleEnd::find(wal_dir, &damage)?.filter(|end| end.last <= self.base) else {
+                return Err(damage.into());
+            };
+            self.skip(&end);
+            self.holes.push((damage, end.clone()));
+            start = Some(end);
+        };
+
+        match self.may_lack_vote {
+            true => Err(self.holes.pop().expect("only a hole hides a vote").0.into()),
+            false => Ok(walked),
+        }
+    }
+
+    fn skip(&mut self, end: &HoleEnd) {
+        let term = end.term();
+        self.begin_after(end.last, term);
+        self.positions = Positions::default();
+        (self.is_in_segment, self.is_before_first) = (end.frame.is_some(), end.frame.is_none());
+
+        // A member votes once in a term, and each frame has the highest term so far.
+        let known = self.log.hard_state;
+        self.may_lack_vote |= known.term != term || known.vote == MemberId::default();
+    }
+
+    /// Whether the log continues the snapshot at `base`. If a hole has taken its marker, the log must commit its last entry:
+    /// otherwise, it may be a snapshot of the leader that was never installed.
+    fn continues(&self, marker: SnapshotMarker) -> bool {
+        let may_be_hidden = self.holes.iter().any(|(_, end)| end.last == marker.index && end.term() >= marker.term);
+        self.markers.contains(&marker) || may_be_hidden && self.log.hard_state.commit >= marker.index
+    }
+
+    fn list_holes(&self, damage: &DamageList) {
+        self.holes.iter().for_each(|(hole, _)| damage.add(&hole.file, hole.offset, &hole.reason));
     }
 
     /// Checks the log as a whole. `unusable` are the reasons why newer snapshots can't be used, for the error message.
@@ -344,6 +413,19 @@ pub fn recover_selecting<M: Medium>(
     selection: Selection,
     read: ReadSnapshot<'_>,
 ) -> Result<Recovered<M>, WalkError> {
+    recover_listing(wal_dir, snap_dir, options, selection, read, &DamageList::default())
+}
+
+/// Like [`recover_selecting`], and adds the damage that recovery has skipped to a list.
+#[doc(hidden)]
+pub fn recover_listing<M: Medium>(
+    wal_dir: M,
+    snap_dir: &M,
+    options: WalOptions,
+    selection: Selection,
+    read: ReadSnapshot<'_>,
+    skipped: &DamageList,
+) -> Result<Recovered<M>, WalkError> {
     options.check();
     let names = walk::names(&wal_dir)?;
     let io = |what, name: &str| {
@@ -366,6 +448,8 @@ pub fn recover_selecting<M: Medium>(
     let mut passed_over = Vec::new();
     let (walked, log, snapshot) = read_log(&wal_dir, snap_dir, Some(selection), &mut passed_over, read)
         .map_err(|error| remedy::advise(error, &wal_dir, snap_dir))?;
+    log.list_holes(skipped);
+    let sealed = sealed_segments(&wal_dir, &names.segments, &walked)?;
     let mut stats = log.stats;
     stats.snapshots_passed_over = passed_over.len() as u64;
     let tail_name = &walked.segments.last().expect("a walk has a tail").name;
@@ -390,10 +474,6 @@ pub fn recover_selecting<M: Medium>(
     if spares.is_empty() && tail.room_bytes() < ROOM_LEAST_BYTES.min(options.segment_bytes / 8) {
         spares.extend(make_room(&wal_dir, &options)?);
     }
-    let sealed = walked.segments[..walked.segments.len() - 1]
-        .iter()
-        .map(|s| Sealed { name: s.name.clone(), bytes: s.bytes, max_raft_index: s.max_raft_index })
-        .collect();
     let identity = tail.header.identity;
     let hard_state = log.log.hard_state;
     let wal = Wal::resume(wal_dir, identity, options, sealed, tail, spares, walked.last, (log.log, log.positions));
@@ -413,6 +493,25 @@ pub fn recover_selecting<M: Medium>(
     })
 }
 
+/// All segments in `names` but the tail. Those before a hole stay in the log until they are retired like any other.
+fn sealed_segments<M: Medium>(wal_dir: &M, names: &[String], walked: &Walk) -> Result<Vec<Sealed>, WalkError> {
+    let mut sealed = Vec::new();
+    for (name, successor) in names.iter().zip(&names[1..]) {
+        let (bytes, max_raft_index) = match walked.segments.binary_search_by_key(&name, |segment| &segment.name) {
+            Ok(at) => (walked.segments[at].bytes, walked.segments[at].max_raft_index),
+            Err(_) => {
+                let bytes = wal_dir.open(name, Access::Read).and_then(|file| file.len_bytes());
+                let bytes =
+                    bytes.map_err(|source| WalkError::Io { what: "open", file: wal_dir.path_of(name), source })?;
+                let (_, next) = parse_segment_name(successor).expect("only segment names were listed");
+                (bytes, RaftIndex::new(next.get().saturating_sub(1)))
+            }
+        };
+        sealed.push(Sealed { name: name.clone(), bytes, max_raft_index });
+    }
+    Ok(sealed)
+}
+
 /// Records that the member has caught up with a leader after its tail was cut. This blocks.
 pub fn clear_tail_cut<M: Medium>(wal_dir: &M) -> io::Result<()> {
     super::rejoin_notes::end_rejoin(wal_dir)?;
@@ -426,6 +525,7 @@ pub fn clear_tail_cut<M: Medium>(wal_dir: &M) -> io::Result<()> {
 /// The result that [`recover`] would have.
 #[derive(Debug)]
 pub struct Inspection {
+    /// If damage was skipped, only the part of the log behind it.
     pub walk: Walk,
     /// The snapshot that would be used, and its file name.
     pub snapshot: Option<(SnapshotMeta, String)>,
@@ -444,9 +544,17 @@ pub struct Inspection {
 /// Reads the log like a starting member, without changing anything. Errors are those of [`recover`], but without the advice of
 /// [`remedy::advise`]. Long values in snapshots aren't read. No lock is needed, so a node may use the directory at the same time.
 pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkError> {
+    inspect_listing(wal_dir, snap_dir, &DamageList::default())
+}
+
+/// Like [`inspect`], and adds the damage that recovery would skip to a list.
+#[doc(hidden)]
+pub fn inspect_listing<M: Medium>(wal_dir: &M, snap_dir: &M, skipped: &DamageList) -> Result<Inspection, WalkError> {
     let mut passed_over = Vec::new();
     let mut read = |name: &str| snapshot::verify_blocks(snap_dir, name);
     let (walk, log, snapshot) = read_log(wal_dir, snap_dir, None, &mut passed_over, &mut read)?;
+    log.list_holes(skipped);
+
     let Collector { kept: (_, entries), log, last_term, stats, .. } = log;
     let (entries, last, hard_state) = (entries as usize, log.last, log.hard_state);
     let of_snapshot = snapshot.as_ref().map(|(meta, _)| meta.marker).filter(|marker| marker.index == last);
@@ -518,7 +626,7 @@ fn read_log<M: Medium>(
         };
         let mut log =
             Collector::after(candidate.as_ref().map_or(RaftIndex::ZERO, |(marker, _)| marker.index), selection);
-        let walked = walk::walk(wal_dir, &mut log)?;
+        let walked = log.read(wal_dir)?;
         let tail = walked.segments.last().expect("a walk has a tail");
         let reject = |log: &Collector, reason| {
             let (file, offset) = (wal_dir.path_of(&tail.name), walked.end.offset);
@@ -535,7 +643,7 @@ fn read_log<M: Medium>(
                 let reason = Reason::EndsBeforeSnapshot { last, snapshot: marker.index };
                 return Err(reject(&log, reason));
             }
-            if !log.markers.contains(marker) {
+            if !log.continues(*marker) {
                 passed_over.push(format!("{} has no marker in the WAL", snap_dir.path_of(name)));
                 continue;
             }
@@ -544,6 +652,7 @@ fn read_log<M: Medium>(
                 passed_over.push(format!("{} belongs to another cluster", snap_dir.path_of(name)));
                 continue;
             }
+            log.log.add_snapshot(Some(*marker));
         }
 
         return match log.finish(passed_over) {

@@ -11,6 +11,7 @@ use std::io;
 
 use super::format::{FrameHeader, SegmentHeader, TAIL_CUT_NAME, parse_newest_name, parse_segment_name};
 use super::frames::{Found, Frames};
+use super::hole::HoleEnd;
 use super::record::Records;
 use super::scan::{OpenError, SegmentReader};
 use super::verdict::{AtCursor, Reason, Rejection, SegmentKind, Verdict, verdict};
@@ -137,7 +138,17 @@ struct RaftIndexes {
 
 /// Reads the log in `medium`.
 pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, WalkError> {
-    let Names { leftovers, segments: names, newest, .. } = names(medium)?;
+    walk_from(medium, None, visitor)
+}
+
+/// Like [`walk`], but may begin behind a hole. Then the result lacks the segments before it.
+pub(super) fn walk_from<M: Medium>(
+    medium: &M,
+    start: Option<&HoleEnd>,
+    visitor: &mut dyn Visitor,
+) -> Result<Walk, WalkError> {
+    let Names { leftovers, segments: mut names, newest, .. } = names(medium)?;
+    names.retain(|name| start.is_none_or(|start| *name >= start.name));
     let last = names.last().and_then(|name| parse_segment_name(name)).map(|(seq, _)| seq);
     if let Some(newest) = newest.filter(|newest| last.is_none_or(|last| last < *newest)) {
         let reason = Reason::NewestMissing { newest };
@@ -154,7 +165,18 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
     }
     check_chain(medium, &readers)?;
 
-    let first = readers[0].0.segment.header().first_raft_index;
+    let (oldest, name) = &mut readers[0];
+    let mut first = oldest.segment.header().first_raft_index;
+    if let Some(start) = start {
+        if *name != start.name {
+            // A running member has retired the segment.
+            let file = medium.path_of(&start.name);
+            return Err(WalkError::Io { what: "open", file, source: io::ErrorKind::NotFound.into() });
+        }
+        start.frame.inspect(|frame| oldest.continue_at(frame));
+        first = start.last.next();
+    }
+
     let mut raft = RaftIndexes { next: first, max: RaftIndex::new(first.get() - 1) };
     let mut segments = Vec::with_capacity(readers.len());
     let mut rest = readers.into_iter().peekable();

@@ -269,3 +269,23 @@ fn a_damaged_snapshot_lets_nothing_expire() {
     member.snap.open(&snapshot_name(marker(3)), Access::ReadWrite).unwrap().write_at(b"bad", 0).unwrap();
     assert_eq!(member.expire(100), (3, vec![2, 3]));
 }
+
+#[test]
+fn damage_in_archived_bytes_does_not_make_the_log_another_one() {
+    // The header, the first frame and the last archived frame. In a sealed segment, no frame needs to follow.
+    for (offset, is_sealed) in [(50, true), (4096 + 60, false), (4096 + 96 + 60, false), (4096 + 96 + 60, true)] {
+        let mut member = Member::new();
+        member.write();
+        member.write_pieces(1);
+        if is_sealed {
+            member.seal()
+        } else {
+            _ = member.write()
+        }
+
+        let wal = member.data.wal();
+        let name = wal.list().unwrap().into_iter().find(|name| name.ends_with(".wal")).unwrap();
+        wal.open(&name, Access::ReadWrite).unwrap().write_at(b"#", offset).unwrap();
+        assert_eq!(member.writer.claim("second").ok().as_deref(), Some("first"), "offset {offset}");
+    }
+}

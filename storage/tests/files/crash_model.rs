@@ -1,16 +1,18 @@
 //! Random operations on a log, with crashes. Recovery must return the state after one frame between the last acknowledged and
 //! the last appended one. If a bit flips in a frame that a later frame proves to be synced, recovery must refuse the log, and
-//! name the file and the offset. Otherwise it may cut the log before that frame, and the member must catch up.
+//! name the file and the offset. Otherwise it may cut the log before that frame, and the member must catch up. It may only skip
+//! damage that it names, and after which it returns exactly the state of the intact log.
 
 use crate::common::{IDENTITY, SEGMENT_BYTES, entry, options, publish_snapshot};
 use proptest::prelude::*;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
+use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
 use ringd_storage::log::format::{FrameHeader, HardState, Identity, SnapshotMarker, align_page};
 use ringd_storage::log::prepare::{Retired, prepare_spare};
 use ringd_storage::log::record::{Entry, Records};
-use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::recover::{Recovered, inspect_listing, recover};
 use ringd_storage::log::sync::SyncOperation;
 use ringd_storage::log::verdict::Reason;
 use ringd_storage::log::wal::{AppendError, SyncTicket, Wal, WalOptions};
@@ -188,7 +190,11 @@ impl CrashModel {
             LogAction::HardState { commit } => {
                 let floor = state.hard_state.commit.get().max(state.base);
                 let commit = floor + u64::from(*commit) % (state.last() - floor + 1);
-                let vote = MemberId::new(u64::from(self.salt));
+                // A member votes once in a term.
+                self.term += u64::from(self.salt % 2);
+                let known = state.hard_state;
+                let has_voted = known.term.get() == self.term && known.vote != MemberId::default();
+                let vote = if has_voted { known.vote } else { MemberId::new(u64::from(self.salt)) };
                 state.hard_state = HardState { term: Term::new(self.term), vote, commit: RaftIndex::new(commit) };
                 let mut frame = self.wal.begin();
                 frame.push_hard_state(&state.hard_state);
@@ -354,6 +360,27 @@ impl CrashModel {
         prop_assert!(base >= expected.base, "the leader's snapshot must be used");
         Ok(())
     }
+
+    /// Returns whether recovery skips damage. Then it must name the `place`, and lose nothing of the `intact` log.
+    fn skips_without_loss(
+        &self,
+        intact: &MemoryMedium,
+        damaged: &MemoryMedium,
+        place: (&str, u64),
+    ) -> Result<bool, TestCaseError> {
+        let skipped = DamageList::default();
+        if inspect_listing(damaged, &self.snaps, &skipped).is_err() || skipped.is_empty() {
+            return Ok(false);
+        }
+        let skipped = skipped.take();
+        prop_assert_eq!(Vec::from_iter(skipped.iter().map(|it| (it.file.as_str(), it.offset))), [place]);
+
+        let [expected, found] =
+            [intact, damaged].map(|disk| recover(disk.clone(), &self.snaps, options(SEGMENT_BYTES)).unwrap());
+        self.check(&found, expected.wal.appended(), expected.wal.appended())?;
+        prop_assert_eq!((found.snapshot, found.must_catch_up), (expected.snapshot, expected.must_catch_up));
+        Ok(true)
+    }
 }
 
 fn run(actions: &[LogAction], segment_bytes: u64) -> Result<CrashModel, TestCaseError> {
@@ -416,7 +443,11 @@ proptest! {
         let mut dice = Dice(pick);
         let (path, offset, frame) = frames.found[dice.roll(frames.found.len() as u64) as usize].clone();
         let name = path.strip_prefix("memory/").unwrap();
+        let intact = disk.crash(&mut |_| 0);
         prop_assert!(disk.flip_bit(name, offset + dice.roll(frame.total_bytes()), dice.roll(8) as u8));
+        if model.skips_without_loss(&intact, &disk, (&path, offset))? {
+            return Ok(());
+        }
         match recover(disk, &model.snaps, options(SEGMENT_BYTES)) {
             Err(WalkError::Refused(rejection)) => {
                 prop_assert_eq!(&rejection.file, &path);
@@ -451,7 +482,11 @@ proptest! {
         let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")).collect();
         let mut dice = Dice(pick);
         let name = &names[dice.roll(names.len() as u64) as usize];
+        let intact = disk.crash(&mut |_| 0);
         prop_assert!(disk.flip_bit(name, dice.roll(4096), dice.roll(8) as u8));
+        if model.skips_without_loss(&intact, &disk, (&disk.path_of(name), 0))? {
+            return Ok(());
+        }
         match recover(disk.clone(), &model.snaps, options(SEGMENT_BYTES)) {
             Err(WalkError::Refused(rejection)) => {
                 prop_assert_eq!(rejection.file, disk.path_of(name));

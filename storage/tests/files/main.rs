@@ -10,6 +10,7 @@ mod entries;
 mod etcd_dir;
 mod etcd_files;
 mod formats;
+mod holes;
 mod layers;
 mod live;
 mod old_interface;

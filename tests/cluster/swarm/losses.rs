@@ -12,7 +12,7 @@ use ringd_testkit::flip_bit;
 
 use super::operator::Operator;
 use super::record::Cause;
-use crate::cluster::common::FIRST_FRAME;
+use crate::cluster::common::needed_byte;
 
 /// The extension of a directory from before a rejoin.
 const OLD: &str = "old";
@@ -25,7 +25,7 @@ impl Operator {
         Some(())
     }
 
-    /// Flips a bit in each segment of a member, or in each snapshot.
+    /// Flips a bit that a member needs in each of its segments, or in each snapshot.
     pub fn damage_disk(&mut self) -> Option<()> {
         let member = self.lose_data(|operator, member| !operator.hosts.hosts[member].was_damaged)?;
         self.hosts.hosts[member].was_damaged = true;
@@ -35,7 +35,8 @@ impl Operator {
         if self.random.one_in(2)
             || damage_files(&member_dir.join("snap"), |name| name.ends_with(".snap"), end_of_last_block) == 0
         {
-            damage_files(&wal_dir, |name| parse_segment_name(name).is_some(), |_| FIRST_FRAME);
+            let offset = |segment: &Path| needed_byte(segment, &member_dir.join("snap"));
+            damage_files(&wal_dir, |name| parse_segment_name(name).is_some(), offset);
         }
         Some(())
     }
@@ -103,7 +104,7 @@ fn end_of_last_block(snapshot: &Path) -> u64 {
 }
 
 /// Returns the number of damaged files.
-fn damage_files(directory: &Path, is_wanted: fn(&str) -> bool, offset: fn(&Path) -> u64) -> usize {
+fn damage_files(directory: &Path, is_wanted: fn(&str) -> bool, offset: impl Fn(&Path) -> u64) -> usize {
     let entries = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.expect("a file"));
     let wanted = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
     let files: Vec<_> = wanted.map(|entry| entry.path()).collect();

@@ -21,10 +21,14 @@
 //! other before it votes (see `src/core/raft/vote_guard.rs`).
 
 use ringd_storage::dir::history_files::former_name;
+use ringd_storage::ids::{MemberId, Term};
+use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
-use ringd_storage::log::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader};
-use ringd_storage::log::record::Records;
+use ringd_storage::log::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader, SnapshotMarker};
+use ringd_storage::log::record::{Entry, Records};
+use ringd_storage::log::recover::{contents, inspect_listing};
+use ringd_storage::log::salvage::Contents;
 use ringd_storage::log::verdict::Reason;
 use ringd_storage::log::walk::{Visitor, walk};
 use ringd_storage::snapshot::{verify, verify_blocks};
@@ -71,6 +75,9 @@ pub fn with_history(directory: &MemoryMedium) -> MemoryMedium {
     }
     copy
 }
+
+/// The snapshot of a disk, the entries after it, the term and the vote.
+pub type Recoverable = (Option<SnapshotMarker>, Vec<Entry>, Term, MemberId);
 
 #[derive(Default)]
 pub struct SimDisk {
@@ -173,6 +180,20 @@ impl SimDisk {
         bytes[sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES].fill(0);
         self.wal.put_file(&name, bytes);
         Some(format!("{name} sector {sector}"))
+    }
+
+    /// What a start would recover, unless it would refuse the disk.
+    pub fn recoverable(&self) -> Option<Recoverable> {
+        let Contents { snapshot, entries, hard_state, .. } = contents(&self.wal, &self.snap).ok()?;
+        Some((snapshot.map(|(meta, _)| meta.marker), entries, hard_state.term, hard_state.vote))
+    }
+
+    /// Whether recovery names damage in the log, and still has exactly what it had from the `intact` disk.
+    pub fn reports_damage_and_has(&self, intact: Option<Recoverable>) -> bool {
+        let skipped = DamageList::default();
+        inspect_listing(&self.wal, &self.snap, &skipped).is_ok()
+            && !skipped.is_empty()
+            && intact.is_some_and(|intact| self.recoverable() == Some(intact))
     }
 
     pub fn newest_segment(&self) -> Option<String> {

@@ -290,6 +290,7 @@ impl Simulation {
         self.kill(host);
         let mut rng = self.fault_rng(kind).clone();
         let disk = &mut self.hosts[at].disk;
+        let intact = (kind == FaultKind::LostWrite).then(|| disk.recoverable()).flatten();
         let text = match kind {
             FaultKind::BitFlip => disk.flip(&mut rng),
             FaultKind::LostWrite => disk.lose_sector(&mut rng),
@@ -318,7 +319,8 @@ impl Simulation {
             self.count(FaultKind::Partition);
         }
         // A changed bit may be where recovery doesn't look: after the end of the log, or in an old snapshot.
-        self.host_faults[at].damage = Some(DiskDamage { text, must_be_detected: kind == FaultKind::LostWrite });
+        let must_be_detected = kind == FaultKind::LostWrite && !self.hosts[at].disk.reports_damage_and_has(intact);
+        self.host_faults[at].damage = Some(DiskDamage { text, must_be_detected });
         self.scans_values |= kind == FaultKind::BitFlip;
         self.data_loss_host = Some(host);
     }

@@ -6,11 +6,11 @@ use ringd_core::history::text::seconds;
 use ringd_input::terminal::item;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::io::damage::Damage;
+use ringd_storage::io::damage::{Damage, DamageList};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::frames::{Found, Frames};
-use ringd_storage::log::recover::{Inspection, TORN_END, inspect};
+use ringd_storage::log::recover::{Inspection, TORN_END, inspect_listing};
 use ringd_storage::log::remedy::advise;
 use ringd_storage::log::salvage::salvage;
 use ringd_storage::log::verdict::Rejection;
@@ -42,6 +42,8 @@ const ETCD_REMEDY: &str = "keep the files, whose other parts ringwal can read; r
                            another backup";
 const NO_CHECKSUMS: &str =
     "the pages of a database have no checksums: only the hash of a snapshot file reveals a changed value";
+const SKIPPED_REMEDY: &str = "leave the file, and check the disk: the member starts with all data, because a snapshot contains \
+                              these entries; only the key history has a gap";
 const SEGMENT_REMEDY: &str = "verify the whole directory, which shows whether recovery needs this part of the log";
 
 impl Finding {
@@ -120,27 +122,34 @@ fn print_report(findings: &[Finding], notes: &[String], json: bool, out: &mut dy
     Ok(())
 }
 
-/// Checks the directory as recovery does, if necessary several times.
-fn inspect_repeatedly(found: &ReadOnlyDirs) -> Result<Inspection, WalkError> {
+/// Checks the directory as recovery does, if necessary several times. Also returns the damage that recovery skips.
+fn inspect_repeatedly(found: &ReadOnlyDirs) -> Result<(Inspection, Vec<Damage>), WalkError> {
     // If there is no directory for snapshots, `inspect` gets the directory of the log, which contains no snapshots. A log that
     // begins with the first entry needs none.
     let snap = found.snap.as_ref().unwrap_or(&found.wal);
     let (mut tries, mut before) = (if found.live { LIVE_TRIES } else { 1 }, None);
     loop {
-        let error = match inspect(&found.wal, snap) {
-            Ok(inspection) => return Ok(inspection),
-            Err(error) => error,
+        let skipped = DamageList::default();
+        let result = inspect_listing(&found.wal, snap, &skipped).map(|inspection| (inspection, skipped.take()));
+        let problem = match &result {
+            Ok((_, skipped)) => skipped.first().map(Damage::to_string),
+            Err(error) => Some(error.to_string()),
         };
+
         tries -= 1;
-        if tries == 0 || before.replace(error.to_string()).is_some_and(|before| before == error.to_string()) {
-            return Err(advise(error, &found.wal, snap));
+        if tries == 0 || problem.is_none() || problem == before {
+            return result.map_err(|error| advise(error, &found.wal, snap));
         }
+        before = problem;
     }
 }
 
 fn directory(found: &ReadOnlyDirs, findings: &mut Vec<Finding>, notes: &mut Vec<String>) -> Result<(), CommandError> {
     match inspect_repeatedly(found) {
-        Ok(inspection) => {
+        Ok((inspection, skipped)) => {
+            for Damage { file, offset, what } in skipped {
+                findings.push(Finding { file, offset, verdict: what, remedy: SKIPPED_REMEDY.to_owned() });
+            }
             notes.push(summary(&inspection));
             if let Some(cut) = &inspection.walk.end.torn {
                 let what = match found.live {

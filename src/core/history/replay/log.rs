@@ -29,7 +29,7 @@ const ITEMS_PER_CHECK: usize = 4096;
 /// A record from the log that was not processed yet.
 enum PendingRecord {
     Entry(Entry),
-    /// A snapshot from the leader, which replaces all earlier entries.
+    /// A snapshot from the leader or behind damage, which replaces all earlier entries.
     Snapshot(SnapshotMarker),
 }
 
@@ -155,7 +155,10 @@ impl<M: Medium> LogHistory<M> {
         is_wanted: Option<IsWanted>,
         damage: Option<&DamageList>,
     ) -> Result<Self, HistoryError> {
-        let open_log = |covered| LogReader::open_with(wal.clone(), covered, damage);
+        let open_log = |covered| match damage {
+            Some(_) => Ok(LogReader::open_with(wal.clone(), covered, damage)?),
+            None => open_log(wal, &snap, covered),
+        };
         let oldest = open_log(RaftIndex::ZERO)?;
         let (first, own) = (read_first_entry(open_log(RaftIndex::ZERO)?)?, oldest.identity());
         let bases = BaseSnapshots::list(&snap, first, own)?;
@@ -296,7 +299,7 @@ impl<M: Medium> LogHistory<M> {
         self.oldest
     }
 
-    /// The start of this history, and further starts after gaps, where a snapshot from the leader replaces missing entries. In
+    /// The start of this history, and further starts after gaps, where a snapshot replaces missing or damaged entries. In
     /// ascending order.
     pub fn beginnings(&self) -> &[HistoryStart] {
         &self.beginnings
@@ -312,7 +315,7 @@ impl<M: Medium> LogHistory<M> {
     /// return further entries.
     ///
     /// # Errors
-    /// [`HistoryError`]. Entries after damaged data are not returned.
+    /// [`HistoryError`]. Entries after damaged data are only returned from the next snapshot on.
     pub fn next(&mut self, until: Option<PointInTime>) -> Result<Option<ReplayedEntry>, HistoryError> {
         loop {
             if let Some(marker) = self.later_snapshots.pop_if(|next| next.index <= self.replay.machine.applied) {
@@ -568,8 +571,15 @@ impl<'m, M: Medium> BaseSnapshots<'m, M> {
 
 /// Like [`LogHistory::oldest`], but loads no state. `oldest` is at the beginning of the log.
 pub(crate) fn oldest_start<M: Medium>(wal: &M, snap: &M, oldest: &LogReader<M>) -> Result<HistoryStart, HistoryError> {
-    let base = BaseSnapshots::list(snap, first_entry(wal)?, oldest.identity())?.oldest()?;
+    let first = read_first_entry(open_log(wal, snap, RaftIndex::ZERO)?)?;
+    let base = BaseSnapshots::list(snap, first, oldest.identity())?.oldest()?;
     Ok(base.map(|reader| HistoryStart::of(reader.meta())).unwrap_or_default())
+}
+
+/// Opens a log before the entry after `covered`. Damage that a snapshot covers is a gap up to that snapshot.
+pub(crate) fn open_log<M: Medium>(wal: &M, snap: &M, covered: RaftIndex) -> Result<LogReader<M>, HistoryError> {
+    let snapshots = list(snap)?.into_iter().map(|(marker, _)| marker).collect();
+    Ok(LogReader::open_bridging(wal.clone(), covered, snapshots)?)
 }
 
 /// The index of the first entry in a log. The log of a restored member, or of one that has joined, starts with a snapshot.

@@ -8,15 +8,16 @@ use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::command::Proposal;
 
 use crate::history::kept;
-use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start, open_log};
 
 /// Number of frames in which the time of the first proposal is sought. Entries from etcd have no time.
 const FIRST_FRAMES_MAX: usize = 1000;
 
 /// The beginning of the whole history, with its time if that is known. Loads no state.
 pub(crate) fn beginning(dirs: &ReadOnlyDirs) -> Result<HistoryStart, HistoryError> {
-    let mut log = LogReader::open(dirs.wal.clone(), RaftIndex::ZERO)?;
-    let mut start = oldest_start(&dirs.wal, dirs.snap.as_ref().unwrap_or(&dirs.wal), &log)?;
+    let snap = dirs.snap.as_ref().unwrap_or(&dirs.wal);
+    let mut log = open_log(&dirs.wal, snap, RaftIndex::ZERO)?;
+    let mut start = oldest_start(&dirs.wal, snap, &log)?;
     if let Some((_, kept)) = kept::before(dirs, start.after, log.identity()) {
         return Ok(kept);
     }
