@@ -1,5 +1,6 @@
 //! Turns the log in an archive into the first state of a new cluster. All functions block.
 
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
@@ -10,12 +11,15 @@ use ringd_storage::ids::{ClusterId, EtcdIndex, RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::record::{Entry, Record};
 use ringd_storage::log::recover;
-use ringd_storage::snapshot::verify_state;
+use ringd_storage::payload::members::{KnownMember, Members};
+use ringd_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotReader, verify_state};
 
-use crate::core::cluster::membership::BOOTSTRAP_TERM;
+use crate::core::cluster::membership::{BOOTSTRAP_TERM, Member};
 use crate::core::history::age::{describe_age, end_time};
-use crate::core::history::replay::LogHistory;
+use crate::core::history::replay::{HistoryError, LogHistory};
 
 /// The new cluster skips at least this many revisions and indexes, which clients may have seen after the archive's end. It also
 /// skips this many raft indexes, so that its archives end later than all those of the lost cluster.
@@ -31,6 +35,8 @@ pub struct ArchivedLog {
     pub cluster: ClusterId,
     /// The last entry.
     pub end: SnapshotMarker,
+    /// The members after the last entry, which needn't be committed.
+    pub members: Vec<Member>,
     /// Begins with the time at which the archive was created. A backup has none.
     id: Option<String>,
     /// The time of the snapshot, for a log without proposals.
@@ -58,6 +64,7 @@ impl ArchivedLog {
             path: path.to_owned(),
             cluster: found.walk.segments.last().expect("a walk has a tail").header.identity.cluster,
             end: SnapshotMarker { index: found.last, term: found.last_term },
+            members: read_members(&wal, &snap, found.snapshot.as_ref()).map_err(|error| unusable(path, &error))?,
             id: std::fs::read_to_string(wal.path().join(ID_NAME)).ok(),
             snapshot_time: found.snapshot.map(|(meta, _)| meta.created),
             wal,
@@ -101,10 +108,91 @@ impl ArchivedLog {
     }
 }
 
+/// The members in a snapshot and the entries after it. Loads no keys, because a restore opens all archives that it finds.
+fn read_members(
+    wal: &FsMedium,
+    snap: &FsMedium,
+    snapshot: Option<&(SnapshotMeta, String)>,
+) -> Result<Vec<Member>, HistoryError> {
+    // The restore reports items and entries that can't be decoded.
+    let mut members = Members::default();
+    if let Some((_, name)) = snapshot {
+        SnapshotReader::open(snap, name)?.for_each_with_locations(|key, value| {
+            drop(members.restore(key, value));
+            Ok::<_, SnapshotError>(())
+        })?;
+    }
+
+    let marker = snapshot.map(|(meta, _)| meta.marker);
+    let covered = marker.unwrap_or_default().index;
+    let mut log = LogReader::open_bridging(wal.clone(), covered, Vec::from_iter(marker))?;
+    let mut uncommitted: VecDeque<Entry> = VecDeque::new();
+    let mut follow = |record: Record<'_>| match record {
+        Record::Entry(entry) => {
+            while uncommitted.pop_back_if(|replaced| replaced.index >= entry.index).is_some() {}
+            uncommitted.extend((entry.index > covered).then(|| Entry::from(entry)));
+        }
+        Record::HardState(state) => {
+            while let Some(entry) = uncommitted.pop_front_if(|entry| entry.index <= state.commit) {
+                drop(members.apply(&entry));
+            }
+        }
+        Record::SnapshotMarker { replaces_log: true, .. } => uncommitted.clear(),
+        Record::SnapshotMarker { .. } => {}
+    };
+    while log.read_frame(&mut follow)?.is_more() {}
+    uncommitted.iter().for_each(|entry| drop(members.apply(entry)));
+
+    let convert = |KnownMember { id, name, peer_urls, client_urls }| Member { id, name, peer_urls, client_urls };
+    Ok(members.iter().cloned().map(convert).collect())
+}
+
 fn unusable(path: &Path, why: &dyn Display) -> String {
     format!(
         "{}: the archive is damaged or incomplete: {why}. Set --ringd-restore-from to another archive, or to the intact part \
          of this one, which `ringctl backup --salvage --data-dir ARCHIVE --backup-dir NEW` saves",
         path.display()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::dir::datadir::DataDir;
+    use ringd_storage::ids::MemberId;
+    use ringd_storage::log::format::Identity;
+    use ringd_storage::log::wal::{Wal, WalOptions};
+
+    use super::*;
+    use crate::core::cluster::bootstrap::bootstrap_log;
+
+    fn member(id: u64) -> Member {
+        let peer_urls = vec![format!("http://127.0.0.1:{id}")];
+        Member { id: MemberId::new(id), name: format!("m{id}"), peer_urls, client_urls: Vec::new() }
+    }
+
+    #[test]
+    fn the_members_follow_from_the_entries_or_from_the_snapshot() {
+        let scratch = tempfile::tempdir().unwrap();
+        let identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(1) };
+        let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
+        let create = |name: &str| {
+            let dir = DataDir::open(&scratch.path().join(name), None).unwrap();
+            drop(Wal::create(dir.wal().clone(), identity, options).unwrap());
+            (recover::recover(dir.wal().clone(), dir.snap(), options).unwrap(), dir)
+        };
+        let open = |name: &str| ArchivedLog::open(&scratch.path().join(name).join("member")).unwrap();
+        let peers = |members: &[Member]| Vec::from_iter(members.iter().map(|it| (it.id, it.peer_urls.clone())));
+
+        let (mut log, _dir) = create("first");
+        let founders = [1, 2, 3].map(member);
+        log.write(bootstrap_log(&founders).records()).unwrap();
+        assert_eq!(peers(&open("first").members), peers(&founders));
+
+        let (mut log, dir) = create("restored");
+        let others = [1, 4].map(member);
+        let initial = InitialMember { identity, members: &others.each_ref().map(Member::record), now: UnixNanos::ZERO };
+        let marker = open("first").write_state(&initial, dir.snap()).unwrap();
+        ringd_storage::etcd::import::begin_log(&mut log.wal, marker).unwrap();
+        assert_eq!(peers(&open("restored").members), peers(&others));
+    }
 }
