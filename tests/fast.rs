@@ -111,6 +111,7 @@ pub mod tls {
     mod listeners;
     mod logins;
     mod members;
+    mod own_certificate;
     mod proxy;
     mod refusals;
 }

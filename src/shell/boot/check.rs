@@ -31,13 +31,19 @@ use crate::shell::net::tls::expiry::DateProblem;
 use crate::shell::net::{peer_secret, tls};
 
 /// Suspicious values ([`Config::flaws`]) as warnings and errors. They are errors only before the first start, because a
-/// member with data needs the same values to find its data.
+/// member with data needs the same values to find its data. A peer certificate that members may reject is always a warning.
 #[must_use]
 pub fn flaws(config: &Config) -> (Vec<String>, Vec<String>) {
     let mut flaws = config.flaws.clone();
     flaws.extend(config.peer_secret_file.as_deref().and_then(peer_secret::flaw));
     let has_run = has_log(config) || config.data_dir.join("proxy").is_dir();
-    if has_run { (flaws, Vec::new()) } else { (Vec::new(), flaws) }
+    let (mut warnings, errors) = if has_run { (flaws, Vec::new()) } else { (Vec::new(), flaws) };
+
+    let advertised = &config.initial_advertise_peer_urls;
+    if !role::is_proxy(config) && config.listen_peer_urls.iter().chain(advertised).any(url::Url::is_secure) {
+        warnings.extend(tls::own_certificate::warnings(&config.peer_tls, advertised));
+    }
+    (warnings, errors)
 }
 
 /// Creates the report, and returns whether the settings can be used. `others` are problems that the caller has found.

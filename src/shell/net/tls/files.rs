@@ -32,9 +32,11 @@ use rustls::{ALL_VERSIONS, ClientConfig, ServerConfig, SupportedCipherSuite, Sup
 use time::OffsetDateTime;
 
 use super::expiry::{DateProblem, Validity};
+use super::own_certificate;
 use super::verify::{CertificateRules, RuleVerifier, VerifiedChains};
 use super::worker::HandshakeWorker;
 use crate::config::tls::{TlsSettings, TlsVersions};
+use crate::config::url::Url;
 use crate::shell::host::messages::{self, LogLimit};
 use crate::shell::host::{clock, interval};
 use crate::wire::certificate::revoked_serials;
@@ -65,6 +67,8 @@ pub struct TlsContext {
     settings: TlsSettings,
     purpose: TlsPurpose,
     local_address: Option<IpAddr>,
+    /// The peer URLs of this member, if they are known.
+    advertised: Vec<Url>,
     server: RefCell<Option<Arc<ServerConfig>>>,
     /// Created for the first outgoing connection.
     client: RefCell<Option<Arc<ClientConfig>>>,
@@ -111,6 +115,7 @@ impl TlsContext {
             settings,
             purpose,
             local_address: None,
+            advertised: Vec::new(),
             server: RefCell::new(server),
             client: RefCell::default(),
             known_stamp: RefCell::new(known_stamp),
@@ -123,6 +128,12 @@ impl TlsContext {
     #[must_use]
     pub fn connecting_from(self, local_address: Option<IpAddr>) -> Self {
         Self { local_address, ..self }
+    }
+
+    /// Sets the peer URLs of this member, for whose hosts a reloaded certificate should be valid.
+    #[must_use]
+    pub fn advertising(self, urls: &[Url]) -> Self {
+        Self { advertised: urls.to_vec(), ..self }
     }
 
     pub fn local_address(&self) -> Option<IpAddr> {
@@ -216,6 +227,7 @@ pub async fn watch(tls: Rc<TlsContext>) {
                 *tls.server.borrow_mut() = server;
                 *tls.client.borrow_mut() = client;
                 tracing::info!("reloaded the {} TLS files", tls.label());
+                warn_of_own_certificate(&tls).await;
             }
             // Loading is repeated, because a file may be incomplete, or the process may have had no free file
             // descriptor.
@@ -228,6 +240,18 @@ pub async fn watch(tls: Rc<TlsContext>) {
             }
             Err(_) => {}
         }
+    }
+}
+
+async fn warn_of_own_certificate(tls: &TlsContext) {
+    if tls.purpose != TlsPurpose::Members || tls.settings.auto.is_some() {
+        return;
+    }
+
+    let (settings, advertised) = (tls.settings.clone(), tls.advertised.clone());
+    let check = move || own_certificate::warnings(&settings, &advertised);
+    for warning in glommio::executor().spawn_blocking(check).await {
+        tracing::warn!("{warning}");
     }
 }
 
@@ -299,10 +323,7 @@ fn server_config(settings: &TlsSettings, purpose: TlsPurpose) -> Result<Arc<Serv
         .with_protocol_versions(&versions(settings))
         .map_err(|error| error.to_string())?;
     let builder = if settings.wants_certificates() {
-        let trust = trust(settings, &provider)?;
-        let authorities = trust.validities().collect();
-        let inner: Arc<dyn ClientCertVerifier> = Arc::new(VerifiedChains::new(Arc::new(trust), authorities));
-        builder.with_client_cert_verifier(Arc::new(RuleVerifier { inner, rules: Some(rules(settings)?) }))
+        builder.with_client_cert_verifier(client_verifier(settings)?)
     } else {
         builder.with_no_client_auth()
     };
@@ -322,20 +343,18 @@ fn server_config(settings: &TlsSettings, purpose: TlsPurpose) -> Result<Arc<Serv
 
 fn client_config(settings: &TlsSettings, purpose: TlsPurpose) -> Result<Arc<ClientConfig>, String> {
     let provider = provider(settings);
-    let inner = Arc::new(trust(settings, &provider)?);
+    let verifier = server_verifier(settings)?;
     let shown = if settings.client_cert.is_some() {
         (&settings.client_cert, &settings.client_key)
     } else {
         (&settings.cert, &settings.key)
     };
     let identity = identity(shown, &provider)?;
-    let accepts_any = settings.auto.is_some() || settings.any_server;
-    let rules = if accepts_any { None } else { Some(CertificateRules { revoked: Vec::new(), ..rules(settings)? }) };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions(settings))
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(RuleVerifier::<dyn ServerCertVerifier> { inner, rules }));
+        .with_custom_certificate_verifier(verifier);
     let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(identity),
         None => builder.with_no_client_auth(),
@@ -346,6 +365,22 @@ fn client_config(settings: &TlsSettings, purpose: TlsPurpose) -> Result<Arc<Clie
         config.alpn_protocols = vec![HTTP_2.to_vec()];
     }
     Ok(Arc::new(config))
+}
+
+/// Judges the certificates of incoming connections.
+pub(super) fn client_verifier(settings: &TlsSettings) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let trust = trust(settings, &provider(settings))?;
+    let authorities = trust.validities().collect();
+    let inner: Arc<dyn ClientCertVerifier> = Arc::new(VerifiedChains::new(Arc::new(trust), authorities));
+    Ok(Arc::new(RuleVerifier { inner, rules: Some(rules(settings)?) }))
+}
+
+/// Judges the certificates of the servers to which this process connects.
+pub(super) fn server_verifier(settings: &TlsSettings) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let inner = Arc::new(trust(settings, &provider(settings))?);
+    let accepts_any = settings.auto.is_some() || settings.any_server;
+    let rules = if accepts_any { None } else { Some(CertificateRules { revoked: Vec::new(), ..rules(settings)? }) };
+    Ok(Arc::new(RuleVerifier::<dyn ServerCertVerifier> { inner, rules }))
 }
 
 fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
@@ -439,7 +474,7 @@ fn rules(settings: &TlsSettings) -> Result<CertificateRules, String> {
     Ok(CertificateRules { allowed_cns, allowed_hostnames, revoked })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = read(path)?;
     match CertificateDer::pem_slice_iter(&pem(&bytes)).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),

@@ -3,5 +3,6 @@
 pub mod expiry;
 pub mod files;
 pub mod handshake;
+pub(crate) mod own_certificate;
 pub(crate) mod verify;
 pub mod worker;
