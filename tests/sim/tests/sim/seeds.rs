@@ -20,8 +20,8 @@ const RUNS: [FixedRun; 9] = [
          slow-member,small-disks",
         &[Mark::Erasure, Mark::FullQuota, Mark::FullPrefix, Mark::CrashDuringSickness],
     ),
-    (13, "few-layers,prefix-quotas,short-history,small-memory", &[Mark::FullMemory, Mark::RejectedCopy]),
-    (17, "archive,auto-bootstrap,comparisons,few-events,short-log", &[Mark::OldDirectory]),
+    (13, "few-layers,prefix-quotas,short-history,small-memory", &[Mark::FullMemory]),
+    (17, "archive,auto-bootstrap,comparisons,few-events,short-log", &[Mark::OldDirectory, Mark::RejectedCopy]),
     (26, "few-events,prefix-quotas,slow-readers", &[Mark::TwoLostDisks]),
     (24, "short-log,values-on-disk", &[]),
     // From format levels 1, 2 and 6.
