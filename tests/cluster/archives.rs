@@ -129,3 +129,25 @@ fn a_new_member_leaves_the_archive_of_a_current_member_alone() {
     assert_eq!(files(&archive), [archive.join("member")]);
     assert_eq!(restored_keys(&archive), ["old", "new"]);
 }
+
+#[test]
+fn a_restore_does_not_choose_between_two_histories_with_the_same_ids() {
+    let (mut cluster, archive) = archiving(&[]);
+    cluster.stop(2);
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.nodes.iter().for_each(|node| fs::remove_dir_all(&node.data_dir).expect("a data directory"));
+
+    // Two members found an empty cluster, and the one with the archive joins it.
+    (0..2).for_each(|member| cluster.spawn(member, &cluster.initial(&cluster.all()), &[]));
+    cluster.wait_until_served(0);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, MOVED);
+    wait_until_archived(&cluster, 2);
+    cluster.stop(2);
+
+    let [earlier, _] = &files(&archive)[..] else { panic!("{:?}", files(&archive)) };
+    let mut check = Instance::with_flags(&[&format!("--ringd-restore-from={}", archive.display())]).command();
+    let report = String::from_utf8(check.arg("--check-config").output().expect("ringd runs").stdout).expect("text");
+    assert!(report.contains("different clusters") && report.contains(&earlier.display().to_string()), "{report}");
+    assert_eq!(restored_keys(earlier), ["old"]);
+}

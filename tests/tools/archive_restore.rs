@@ -1,10 +1,10 @@
 //! `--ringd-restore-from` with archives.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringd_testkit::{Instance, scratch};
+use ringd_testkit::{Instance, flip_bit, scratch};
 use serde_json::Value;
 
 use super::archiving::{archiving, files, stop};
@@ -164,4 +164,59 @@ fn each_restored_cluster_archives_to_the_same_directory() {
     fs::remove_dir_all(newest).expect("a directory");
     lose_disk(&instance);
     replace(&instance, "2", "4");
+}
+
+/// Moves an archive like a member that begins its own.
+fn set_aside(archive: &Path) -> PathBuf {
+    let aside = archive.join("before-1");
+    fs::create_dir(&aside).and_then(|()| fs::rename(archive.join("member"), aside.join("member"))).expect("an archive");
+    aside
+}
+
+#[test]
+fn the_archive_of_a_cluster_that_was_founded_by_mistake_does_not_hide_the_good_one() {
+    let scratch = scratch();
+    let archive = scratch.path();
+    let mut instance = archiving(archive, &[]);
+    replace(&instance, "", "good");
+
+    lose_disk(&instance);
+    let aside = set_aside(archive);
+    replace(&instance, "", "founded by mistake");
+    for candidate in [&aside, archive] {
+        assert_refused(archive, &format!("{} (up to raft index", candidate.join("member").display()));
+    }
+
+    // The mistake doesn't hinder the restore after the next loss.
+    for (source, old, new) in [(aside.as_path(), "good", "restored"), (archive, "restored", "again")] {
+        lose_disk(&instance);
+        instance.flags = archiving(archive, &[&flag(source)]).flags;
+        replace(&instance, old, new);
+    }
+}
+
+#[test]
+fn a_damaged_archive_that_was_set_aside_still_counts_if_a_new_cluster_has_followed_it() {
+    let scratch = scratch();
+    let instance = archiving(scratch.path(), &[]);
+    replace(&instance, "", "good");
+    let aside = set_aside(scratch.path());
+    let first_piece = files(&aside.join("member/wal")).remove(0);
+    flip_bit(&first_piece, 4096 + 60);
+
+    lose_disk(&instance);
+    replace(&instance, "", "founded by mistake");
+    assert_refused(scratch.path(), "`ringctl backup --salvage");
+}
+
+#[test]
+fn a_leftover_flag_finds_the_restored_cluster_behind_an_empty_one() {
+    let scratch = scratch();
+    let [first, second] = ["first", "second"].map(|name| scratch.path().join(name));
+    replace(&archiving(&first, &[]), "", "1");
+    replace(&archiving(&second, &[&flag(&first)]), "1", "2");
+
+    set_aside(&second);
+    replace(&archiving(&second, &[]), "", "founded by mistake");
+    replace(&archiving(&second, &[&flag(&first)]), "2", "3");
 }

@@ -12,14 +12,17 @@ use ringd_storage::io::damage::DamageList;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::log_reader::LogReader;
-use ringd_storage::log::record::{Entry, Record};
+use ringd_storage::log::record::{Entry, EntryKind, Record};
 use ringd_storage::log::recover;
+use ringd_storage::log::walk::WalkError;
+use ringd_storage::payload::command::Proposal;
 use ringd_storage::payload::members::{KnownMember, Members};
 use ringd_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotReader, verify_state};
 
 use crate::core::cluster::membership::{BOOTSTRAP_TERM, Member};
 use crate::core::history::age::{describe_age, end_time};
 use crate::core::history::replay::{HistoryError, LogHistory};
+use crate::shell::host::clock;
 
 /// The new cluster skips at least this many revisions and indexes, which clients may have seen after the archive's end. It also
 /// skips this many raft indexes, so that its archives end later than all those of the lost cluster.
@@ -37,12 +40,64 @@ pub struct ArchivedLog {
     pub end: SnapshotMarker,
     /// The members after the last entry, which needn't be committed.
     pub members: Vec<Member>,
+    pub(super) period: Period,
     /// Begins with the time at which the archive was created. A backup has none.
     id: Option<String>,
     /// The time of the snapshot, for a log without proposals.
     snapshot_time: Option<UnixNanos>,
     wal: FsMedium,
     snap: FsMedium,
+}
+
+/// When the entries of a log were proposed. This tells clusters apart that have the same ID, because they have the same flags.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Period {
+    /// The first proposal with a time.
+    first: Option<(RaftIndex, UnixNanos)>,
+    latest: Option<UnixNanos>,
+    commit: RaftIndex,
+}
+
+impl Period {
+    /// Reads the beginning and the end of a log, as far as they are intact.
+    pub(super) fn of(path: &Path) -> Result<Self, String> {
+        let wal = ReadOnlyDirs::find(path).map_err(|error| format!("{}: {error}", path.display()))?.wal;
+        match Self::read(&wal) {
+            Err(error @ WalkError::Io { .. }) => Err(error.to_string()),
+            result => Ok(result.unwrap_or_default()),
+        }
+    }
+
+    fn read(wal: &FsMedium) -> Result<Self, WalkError> {
+        let open = |covered| LogReader::open_with(wal.clone(), RaftIndex::new(covered), Some(&DamageList::default()));
+        let mut period = Self::default();
+
+        let mut log = open(0)?;
+        while period.first.is_none() && log.read_frame(&mut |record| period.add(record))?.is_more() {}
+
+        // The newest segment may have no proposal yet.
+        let mut log = open(open(u64::MAX - 1)?.first_raft_index().get().saturating_sub(2))?;
+        while log.read_frame(&mut |record| period.add(record))?.is_more() {}
+        Ok(period)
+    }
+
+    fn add(&mut self, record: Record<'_>) {
+        match record {
+            Record::Entry(entry) if entry.kind == EntryKind::Normal => {
+                let at = Proposal::decode_head(entry.data).ok().map(|(_, at)| at).filter(|at| *at != UnixNanos::ZERO);
+                self.first = self.first.or(at.map(|at| (entry.index, at)));
+                self.latest = self.latest.max(at);
+            }
+            Record::HardState(state) => self.commit = self.commit.max(state.commit),
+            Record::Entry(_) | Record::SnapshotMarker { .. } => {}
+        }
+    }
+
+    /// Whether this log has used a raft index again that `other` had committed: its proposal there is later than all of `other`.
+    /// A log that continues the same history has the same proposal there, or begins behind it.
+    pub(super) fn starts_over(&self, other: &Self) -> bool {
+        self.first.zip(other.latest).is_some_and(|((index, at), latest)| index <= other.commit && at > latest)
+    }
 }
 
 impl ArchivedLog {
@@ -65,6 +120,7 @@ impl ArchivedLog {
             cluster: found.walk.segments.last().expect("a walk has a tail").header.identity.cluster,
             end: SnapshotMarker { index: found.last, term: found.last_term },
             members: read_members(&wal, &snap, found.snapshot.as_ref()).map_err(|error| unusable(path, &error))?,
+            period: Period::of(path)?,
             id: std::fs::read_to_string(wal.path().join(ID_NAME)).ok(),
             snapshot_time: found.snapshot.map(|(meta, _)| meta.created),
             wal,
@@ -77,6 +133,13 @@ impl ArchivedLog {
     pub fn succeeds(&self, other: &Self) -> bool {
         let has_skipped = self.end.index.get() > other.end.index.get() + GAP / 2;
         self.cluster != other.cluster && has_skipped && other.id.is_some() && self.id > other.id
+    }
+
+    /// Describes the archive for an operator who has to choose.
+    pub(super) fn summary(&self) -> String {
+        let names: Vec<_> = self.members.iter().map(|member| &member.name).collect();
+        let age = describe_age(&self.wal, self.end.index, clock::now());
+        format!("{} (up to raft index {}, members {names:?}; {age})", self.path.display(), self.end.index)
     }
 
     /// Writes the newest state as a snapshot. Its revision depends on the time, so only one member of a cluster may do this.

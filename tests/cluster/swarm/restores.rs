@@ -15,6 +15,7 @@ use super::model::Model;
 use super::operator::Operator;
 use super::steps::Step;
 use crate::cluster::common::SIGTERM;
+use crate::tools::archiving::files;
 use crate::tools::common::ringctl;
 
 impl Operator {
@@ -85,9 +86,10 @@ impl Operator {
         Some(())
     }
 
-    /// A member only replaces the archive of another cluster if it is restored from an archive.
+    /// A member only replaces the archive of another cluster if it is restored from an archive. A restore doesn't choose between
+    /// unrelated clusters, so the archives that were set aside go as well.
     fn discard_archive(&self, host: usize) {
-        self.archive_of(host).iter().for_each(|archive| remove(&archive.join("member")));
+        self.archive_of(host).iter().flat_map(|archive| files(archive)).for_each(|inner| remove(&inner));
     }
 
     /// Deletes the data of all hosts but `survivor`.
