@@ -31,6 +31,7 @@ pub mod cluster {
     mod locks;
     mod long_values;
     mod membership;
+    mod old_damage;
     mod outages;
     mod permissions;
     mod planted;

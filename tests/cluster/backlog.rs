@@ -1,7 +1,6 @@
 //! Log entries that have left the memory, and are read from the WAL for followers and after a restart, or that
 //! a snapshot replaces.
 
-use memchr::memmem::find;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::{flip_bit, snapshots_beyond, tail_segment, wait_until};
 
@@ -48,7 +47,7 @@ fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     for member in others(follower) {
         let segment = tail_segment(&cluster.nodes[member].data_dir);
         let bytes = std::fs::read(&segment).expect("a readable segment");
-        let at = find(&bytes, value(KEYS / 2).as_bytes()).expect("the log has the value");
+        let at = memchr::memmem::find(&bytes, value(KEYS / 2).as_bytes()).expect("the log has the value");
         flip_bit(&segment, at as u64);
     }
 
@@ -83,38 +82,4 @@ fn the_snapshot_of_the_leader_replaces_those_of_a_follower() {
     cluster.spawn(2, &cluster.initial(&[2]), &["--snapshot-count=100000000"]);
     cluster.wait_for_log(2, "read the snapshot from the leader");
     wait_until("older snapshots to be removed", || cluster.snapshots(2) == 1);
-}
-
-#[test]
-fn members_with_damage_in_covered_entries_vote_and_supply_a_follower() {
-    let mut cluster = Cluster::new(3, &["--snapshot-count=10"]).with_elections().started();
-    cluster.stop(2);
-    for key in 0..KEYS {
-        let form = format!("value={}", value(key));
-        wait_until("a write", || cluster.request(0, "PUT", &format!("/v2/keys/{key}"), &form).status < 300);
-    }
-
-    for member in 0..2 {
-        let snap = cluster.nodes[member].data_dir.join("member/snap");
-        let has_key = |file: std::fs::DirEntry| {
-            let bytes = std::fs::read(file.path()).unwrap_or_default();
-            file.path().extension() == Some("snap".as_ref()) && find(&bytes, value(KEYS / 2).as_bytes()).is_some()
-        };
-        wait_until("a snapshot", || std::fs::read_dir(&snap).expect("a directory").flatten().any(has_key));
-    }
-    for member in 0..2 {
-        cluster.kill(member);
-        let segment = tail_segment(&cluster.nodes[member].data_dir);
-        let bytes = std::fs::read(&segment).expect("a readable segment");
-        flip_bit(&segment, find(&bytes, value(member + 1).as_bytes()).expect("the log has the value") as u64);
-    }
-
-    (0..3).for_each(|member| cluster.restart(member));
-    (0..3).for_each(|member| cluster.wait_until_served(member));
-    cluster.wait_until_equal();
-    assert!((0..KEYS).all(|key| cluster.request(2, "GET", &format!("/v2/keys/{key}"), "").status == 200));
-    for member in 0..2 {
-        cluster.wait_for_log(member, ".wal is damaged at offset ");
-        assert_eq!(cluster.metric(member, "ringd_rejoins_total"), 0.0);
-    }
 }
