@@ -162,6 +162,12 @@ fn damage_is_reported_with_file_offset_verdict_and_remedy() {
     let mut byte = [0];
     file.read_exact_at(&mut byte, 4096 + 60).unwrap();
     file.write_all_at(&[byte[0] ^ 4], 4096 + 60).unwrap();
+
+    // The damaged entries are only needed without the snapshot.
+    let output = ringwal(&["verify"], &path);
+    assert!(output.status.code() == Some(1) && text(&output).contains("starts with all data"), "{}", text(&output));
+    std::fs::remove_file(path.join(format!("member/snap/{:016x}-{:016x}.snap", 2, 4))).unwrap();
+
     for target in [&path, &segment] {
         let output = ringwal(&["verify"], target);
         let report = text(&output);
