@@ -94,7 +94,7 @@ pub enum Frame {
     MemoryIsFull(bool),
     /// The sender's capacity for fixed memory in bytes. Members below format level 5 don't know this frame.
     Capacity(u64),
-    /// A member and its latest known generation, as three numbers (u64). Only for members whose handshake has a presence.
+    /// A member and its latest known generation, as three numbers (u64). Only for members whose handshake describes their process.
     Generation(MemberId, Generation),
     /// The proof that the sender has the shared secret (see [`super::peer_proof`]). `None` means that the proof of the
     /// receiver was wrong.

@@ -3,11 +3,11 @@
 use ringd_storage::ids::{Generation, MemberId, RaftIndex, Term};
 
 use super::peer_handshake::{URLS, URLS_MAX, hex, list};
-use crate::core::cluster::presence::{GENERATIONS_MAX, Presence};
+use crate::core::cluster::process_info::{GENERATIONS_MAX, ProcessInfo};
 use crate::core::raft::replica::LogPosition;
 
 /// The process, the reached process or `-`, 1 during a rejoin or else 0, and `MEMBER=GENERATION` for each generation.
-const PRESENCE: &str = "X-Ringd-Presence";
+const PROCESS_INFO: &str = "X-Ringd-Presence";
 const FOUNDING_ID: &str = "X-Ringd-Founding-ID";
 const TOKEN: &str = "X-Ringd-Token";
 const HAS_PEERS: &str = "X-Ringd-Has-Peers";
@@ -23,23 +23,27 @@ fn find<'a>(head: &'a [u8], name: &str) -> Option<&'a str> {
 }
 
 /// The header lines for a handshake or its response.
-pub fn render_presence(presence: &Presence) -> String {
-    let Presence { process, reached, founding_id, is_rejoining, generations } = presence;
+pub fn render_process_info(info: &ProcessInfo) -> String {
+    let ProcessInfo { process, reached, founding_id, is_rejoining, generations } = info;
     let reached = reached.map_or_else(|| "-".to_owned(), |process| format!("{process:x}"));
     let generations: Vec<_> =
         generations.iter().map(|(member, generation)| format!(" {member}={generation}")).collect();
     let founding_id = founding_id.map_or_else(String::new, |id| format!("{FOUNDING_ID}: {id}\r\n"));
-    format!("{PRESENCE}: {process:x} {reached} {}{}\r\n{founding_id}", u8::from(*is_rejoining), generations.concat())
+    format!(
+        "{PROCESS_INFO}: {process:x} {reached} {}{}\r\n{founding_id}",
+        u8::from(*is_rejoining),
+        generations.concat()
+    )
 }
 
 /// Returns `None` if the header is missing or invalid.
-pub fn parse_presence(head: &[u8]) -> Option<Presence> {
+pub fn parse_process_info(head: &[u8]) -> Option<ProcessInfo> {
     let generation = |word: &str| {
         let (member, generation) = word.split_once('=')?;
         Some((MemberId::new(hex(member)?), Generation::parse(generation)?))
     };
-    let mut words = find(head, PRESENCE)?.split(' ');
-    Some(Presence {
+    let mut words = find(head, PROCESS_INFO)?.split(' ');
+    Some(ProcessInfo {
         process: hex(words.next()?)?,
         reached: hex(words.next()?),
         founding_id: find(head, FOUNDING_ID).and_then(hex).map(MemberId::new),
@@ -101,11 +105,11 @@ mod tests {
         for line in
             ["X-Ringd-Presence: a1 - 0\r\n", "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\nX-Ringd-Founding-ID: d\r\n"]
         {
-            assert_eq!(render_presence(&parse_presence(line.as_bytes()).unwrap()), line);
-            assert_eq!(parse_presence(format!("HTTP/1.1 200 OK\r\n\r\n{line}").as_bytes()), None, "in the body");
+            assert_eq!(render_process_info(&parse_process_info(line.as_bytes()).unwrap()), line);
+            assert_eq!(parse_process_info(format!("HTTP/1.1 200 OK\r\n\r\n{line}").as_bytes()), None, "in the body");
         }
         for value in ["", "x - 0", "1 -", "1 - 0 c", "1 - 0 c=1", "1 - 0 c=1--1"] {
-            assert_eq!(parse_presence(format!("X-Ringd-Presence: {value}\r\n").as_bytes()), None, "{value}");
+            assert_eq!(parse_process_info(format!("X-Ringd-Presence: {value}\r\n").as_bytes()), None, "{value}");
         }
 
         let all =

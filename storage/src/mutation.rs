@@ -133,7 +133,7 @@ pub enum RejoinMutation {
     /// A member that has rejoined votes before it has caught up.
     VoteAtOnce,
     /// A member rejoins although too few of the others have their data.
-    NeedNoWitnesses,
+    NeedNoMajority,
     /// Members accept a log that its member has replaced.
     AcceptOldDirectory,
     /// Members accept a second process of a running member.
@@ -142,7 +142,7 @@ pub enum RejoinMutation {
 
 #[doc(hidden)]
 impl RejoinMutation {
-    pub const ALL: [Self; 4] = [Self::VoteAtOnce, Self::NeedNoWitnesses, Self::AcceptOldDirectory, Self::AcceptCopy];
+    pub const ALL: [Self; 4] = [Self::VoteAtOnce, Self::NeedNoMajority, Self::AcceptOldDirectory, Self::AcceptCopy];
 
     /// Like [`turn_on`].
     pub fn turn_on(mutation: Option<Self>) {

@@ -1,5 +1,5 @@
 //! Who belongs to the cluster, and what its members agree on: the member list and its changes ([`membership`], [`reconfig`]), the
-//! first and later starts ([`bootstrap`], [`restart`]), members that have lost their data ([`rejoin`], [`presence`]), the
+//! first and later starts ([`bootstrap`], [`restart`]), members that have lost their data ([`rejoin`], [`process_info`]), the
 //! cluster version, the format level, and streams that don't answer ([`silence`]).
 //!
 //! It may use `raft`, `state` and `etcd`.
@@ -11,7 +11,7 @@ pub mod logged_members;
 pub(crate) mod member_entry;
 pub mod membership;
 #[doc(hidden)]
-pub mod presence;
+pub mod process_info;
 pub mod reconfig;
 #[doc(hidden)]
 pub mod rejoin;

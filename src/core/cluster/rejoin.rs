@@ -9,7 +9,7 @@
 //! 2. A member with files never takes itself for a new one.
 //! 3. A log that replaces a lost one has witnesses, and no caller knows a later generation.
 //!
-//! [`super::presence`] keeps the lost log from returning, and [`crate::raft::vote_guard`] restricts the votes.
+//! [`super::process_info`] keeps the lost log from returning, and [`crate::raft::vote_guard`] restricts the votes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use ringd_storage::log::format::Identity;
 use ringd_storage::log::rejoin_notes::Loss;
 use ringd_storage::mutation::RejoinMutation;
 
-use super::presence::Presence;
+use super::process_info::ProcessInfo;
 use crate::event::Standing;
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ pub struct Call {
     pub to: Identity,
     pub standing: Standing,
     /// The default for versions that send none.
-    pub presence: Presence,
+    pub info: ProcessInfo,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,8 +121,8 @@ pub enum Refusal {
 }
 
 /// Whether the log of another member has all that the member has acknowledged, as far as that member knows.
-pub(crate) const fn is_witness(standing: &Standing, presence: &Presence) -> bool {
-    standing.past_bootstrap && !presence.is_rejoining
+pub(crate) const fn has_its_data(standing: &Standing, info: &ProcessInfo) -> bool {
+    standing.past_bootstrap && !info.is_rejoining
 }
 
 impl Applicant {
@@ -137,12 +137,12 @@ impl Applicant {
         assert!(verdict != Verdict::FirstStart || self.loss.is_none(), "invariant 2: a new member has no files");
         if let Verdict::Rejoin(identity, generation) = verdict {
             debug_assert!(
-                calls_to(identity).any(|call| is_witness(&call.standing, &call.presence))
-                    || RejoinMutation::NeedNoWitnesses.is_on(),
+                calls_to(identity).any(|call| has_its_data(&call.standing, &call.info))
+                    || RejoinMutation::NeedNoMajority.is_on(),
                 "invariant 3: a caller has the acknowledged writes"
             );
             debug_assert!(
-                calls_to(identity).all(|call| call.presence.generation(identity.member).rejoins <= generation.rejoins),
+                calls_to(identity).all(|call| call.info.generation(identity.member).rejoins <= generation.rejoins),
                 "invariant 3: the new log has the latest generation"
             );
         }
@@ -182,7 +182,7 @@ impl Applicant {
         }
 
         let remembers = |call: &Call| {
-            let ids = [Some(call.to.member), call.presence.founding_id];
+            let ids = [Some(call.to.member), call.info.founding_id];
             call.standing.knows_you && ids.into_iter().any(|id| self.could_be(call.to.cluster, id))
         };
         self.has_peers |= calls.iter().any(remembers)
@@ -259,11 +259,11 @@ fn count_witnesses(identity: Identity, calls: &[&Call], now: UnixNanos) -> Verdi
         calls.iter().max_by_key(|call| (call.standing.last_term, call.standing.last_index)).expect("a member calls");
     let others = furthest.standing.voters.iter().filter(|voter| **voter != identity.member);
     let testifies =
-        |voter: &&MemberId| calls.iter().any(|call| call.from == **voter && is_witness(&call.standing, &call.presence));
-    if 2 * others.clone().filter(testifies).count() <= others.count() && !RejoinMutation::NeedNoWitnesses.is_on() {
+        |voter: &&MemberId| calls.iter().any(|call| call.from == **voter && has_its_data(&call.standing, &call.info));
+    if 2 * others.clone().filter(testifies).count() <= others.count() && !RejoinMutation::NeedNoMajority.is_on() {
         return Verdict::Wait(Obstacle::TooFewWitnesses);
     }
 
-    let last = calls.iter().map(|call| call.presence.generation(identity.member)).max().unwrap_or_default();
+    let last = calls.iter().map(|call| call.info.generation(identity.member)).max().unwrap_or_default();
     Verdict::Rejoin(identity, last.next(now))
 }

@@ -1,5 +1,5 @@
 //! Decides with which processes this member has streams, and notices from their handshakes that its own log is unusable. The rules
-//! are in [`crate::cluster::presence`].
+//! are in [`crate::cluster::process_info`].
 //!
 //! Invariants:
 //! 1. There is no stream with a log of an earlier generation than the known one, except to learn of a removal.
@@ -11,8 +11,8 @@ use ringd_storage::mutation::RejoinMutation;
 
 use super::Node;
 use crate::cluster::membership::BOOTSTRAP_TERM;
-use crate::cluster::presence::{GENERATIONS_MAX, Objection, Presence};
-use crate::cluster::rejoin::{Call, is_witness};
+use crate::cluster::process_info::{GENERATIONS_MAX, Objection, ProcessInfo};
+use crate::cluster::rejoin::{Call, has_its_data};
 use crate::event::Standing;
 use crate::input::Input;
 use crate::raft::replica::Replica;
@@ -48,11 +48,11 @@ fn later(mut generations: Generations, than: &Generations) -> Generations {
 
 /// The handshake of another member of this cluster.
 #[derive(Clone, Debug)]
-pub struct Greeting {
+pub struct PeerHandshake {
     pub member: MemberId,
     pub standing: Standing,
     /// `None` for 0.4.0 and earlier versions.
-    pub presence: Option<Presence>,
+    pub info: Option<ProcessInfo>,
     /// Whether this member has called, so that the handshake comes from the other member's peer URL.
     pub is_response: bool,
 }
@@ -91,9 +91,9 @@ impl Node {
         self.handshakes.known.get(&member).copied().unwrap_or_default()
     }
 
-    /// What this member says in a handshake with `peer`. See [`Presence::reached`].
+    /// What this member says in a handshake with `peer`. See [`ProcessInfo::reached`].
     #[must_use]
-    pub fn presence(&self, peer: MemberId, reached: Option<u64>) -> Presence {
+    pub fn process_info(&self, peer: MemberId, reached: Option<u64>) -> ProcessInfo {
         let Handshakes { known, stored, .. } = &self.handshakes;
         let is_passed_on =
             |member: MemberId| member == self.shared.config.id || !self.known_members().is_removed(member);
@@ -102,7 +102,7 @@ impl Node {
         let generations: Generations = generations.map(|(member, generation)| (*member, *generation)).collect();
         debug_assert_eq!(generations.get(&peer), stored.get(&peer), "invariant 2: the peer's generation is durable");
 
-        Presence {
+        ProcessInfo {
             process: self.shared.config.seed,
             reached,
             founding_id: None,
@@ -127,18 +127,18 @@ impl Node {
         later(self.handshakes.known.clone(), &self.handshakes.stored)
     }
 
-    /// Returns the input that reports a handshake. See [`Presence::reached`].
+    /// Returns the input that reports a handshake. See [`ProcessInfo::reached`].
     ///
     /// # Errors
     /// The two processes must have no stream. After [`Objection::Unusable`] for a response, this process must end.
-    pub fn admit(&self, greeting: Greeting, reached: Option<u64>) -> Result<Input<'static>, Objection> {
-        let Greeting { member, standing, presence, is_response } = greeting;
+    pub fn admit(&self, handshake: PeerHandshake, reached: Option<u64>) -> Result<Input<'static>, Objection> {
+        let PeerHandshake { member, standing, info, is_response } = handshake;
         let own = self.shared.config.id;
 
-        let compare = |theirs| self.presence(member, reached).objection(own, member, theirs, self.generation(member));
+        let compare =
+            |theirs| self.process_info(member, reached).objection(own, member, theirs, self.generation(member));
         // A removed member has to learn of its removal, whichever log it has.
-        if let Some(objection) = presence.as_ref().filter(|_| !(is_response && standing.removed_you)).and_then(compare)
-        {
+        if let Some(objection) = info.as_ref().filter(|_| !(is_response && standing.removed_you)).and_then(compare) {
             return Err(objection);
         }
         if standing.knows_you && self.has_begun_as_new() {
@@ -146,14 +146,14 @@ impl Node {
         }
 
         debug_assert!(
-            presence.as_ref().is_none_or(|theirs| theirs.generation(member) >= self.generation(member))
+            info.as_ref().is_none_or(|theirs| theirs.generation(member) >= self.generation(member))
                 || standing.removed_you
                 || RejoinMutation::AcceptOldDirectory.is_on(),
             "invariant 1: the peer has its latest log"
         );
 
-        let may_be_copy = !is_response && presence.is_some();
-        if may_be_copy || self.start.is_rejoining() && !is_witness(&standing, &presence.unwrap_or_default()) {
+        let may_be_copy = !is_response && info.is_some();
+        if may_be_copy || self.start.is_rejoining() && !has_its_data(&standing, &info.unwrap_or_default()) {
             return Ok(Input::PeerConnected { member, standing });
         }
         Ok(Input::PeerStanding { member, standing })
@@ -174,7 +174,7 @@ impl Node {
     #[must_use]
     pub fn is_former_peer(&self, call: &Call) -> bool {
         let (config, members) = (&self.shared.config, self.known_members());
-        let has_same_settings = self.handshakes.has_founded && call.presence.founding_id == Some(config.id);
+        let has_same_settings = self.handshakes.has_founded && call.info.founding_id == Some(config.id);
         self.follows_rejoin_rule()
             && (call.to.cluster == config.cluster || has_same_settings)
             && call.standing.knows_you

@@ -590,7 +590,7 @@ impl Node {
     /// Whether this member can begin to serve clients. Starts the comparison at the start when nothing else is missing.
     fn may_publish(&mut self) -> bool {
         let context = self.round_context();
-        // Scripts take the next member down as soon as this one is ready, and that member may need this one as a witness.
+        // Scripts take the next member down as soon as this one is ready, and that member may need this one for a rejoin.
         !self.start.is_rejoining()
             && self.start.is_up_to_date(&self.shared)
             && self.has_leader()

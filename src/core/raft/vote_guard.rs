@@ -72,7 +72,7 @@ pub struct VoteGuard {
     heard: BTreeMap<MemberId, Standing>,
     /// Whether an entry that this member has proposed since its start was applied.
     is_proven: bool,
-    /// Whether this member is known to have lost its whole log. Only its witnesses report then (`cluster/rejoin.rs`).
+    /// Whether this member is known to have lost its whole log. Only members with their data report then.
     pub(crate) is_rejoining: bool,
     /// Whether the restriction has ended, so that only the file `tail-cut` has to be removed.
     pub is_free: bool,

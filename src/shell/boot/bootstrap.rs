@@ -111,7 +111,7 @@ fn founding(config: &Config, identity: Identity, may_have_forgotten: bool) -> Fi
 }
 
 pub(super) fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
-    let (members, generation) = (facts.members.clone(), facts.presence.generation(identity.member));
+    let (members, generation) = (facts.members.clone(), facts.info.generation(identity.member));
     FirstStart {
         identity,
         members,

@@ -13,11 +13,11 @@ use crate::api::peer_members;
 use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::core::cluster::membership::{self, BOOTSTRAP_TERM, Member};
-use crate::core::cluster::presence::Presence;
+use crate::core::cluster::process_info::ProcessInfo;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
 use crate::wire::peer_handshake::parse_response;
-use crate::wire::peer_headers::{StartHeaders, parse_index, parse_presence};
+use crate::wire::peer_headers::{StartHeaders, parse_index, parse_process_info};
 
 /// How a member without data starts.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct ClusterFacts {
     pub lacks_term: bool,
     /// The entry up to which `members` is current.
     pub index: RaftIndex,
-    pub presence: Presence,
+    pub info: ProcessInfo,
     pub(crate) start: StartHeaders,
     /// Only set by [`super::etcd::join::ask_cluster`].
     pub etcd: Option<EtcdCluster>,
@@ -118,7 +118,7 @@ pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<Cluster
         had_election: has_log && head.term != Some(BOOTSTRAP_TERM),
         lacks_term: has_log && head.term.is_none(),
         index: parse_index(&raw_head),
-        presence: parse_presence(&raw_head).unwrap_or_default(),
+        info: parse_process_info(&raw_head).unwrap_or_default(),
         start: StartHeaders::parse(&raw_head),
         etcd: None,
     })

@@ -13,12 +13,12 @@ use ringd_storage::log::format::Identity;
 use super::stream::Stream;
 use super::{peer_secret, transfer};
 use crate::config::url::Url;
-use crate::core::cluster::presence::Presence;
+use crate::core::cluster::process_info::ProcessInfo;
 use crate::core::cluster::rejoin::Call;
 use crate::core::event::Standing;
 use crate::shell::host::clock;
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, parse_request, render_verdict};
-use crate::wire::peer_headers::{StartHeaders, parse_peer_urls, parse_presence};
+use crate::wire::peer_headers::{StartHeaders, parse_peer_urls, parse_process_info};
 use crate::wire::peer_proof::{PeerSecret, ProofContext};
 
 /// A member that gets no response calls again within this time.
@@ -72,7 +72,7 @@ impl Callers {
         };
 
         if is_authentic(self.secret.as_ref(), stream, &handshake).await? {
-            self.add(request, Some(call_of(&handshake, parse_presence(request))));
+            self.add(request, Some(call_of(&handshake, parse_process_info(request))));
         }
         Ok(self.secret.is_none())
     }
@@ -90,9 +90,9 @@ impl Callers {
     }
 }
 
-pub fn call_of(handshake: &Handshake, presence: Option<Presence>) -> Call {
+pub fn call_of(handshake: &Handshake, info: Option<ProcessInfo>) -> Call {
     let to = Identity { cluster: handshake.cluster, member: handshake.to };
-    Call { from: handshake.from, to, standing: handshake.standing.clone(), presence: presence.unwrap_or_default() }
+    Call { from: handshake.from, to, standing: handshake.standing.clone(), info: info.unwrap_or_default() }
 }
 
 /// Whether a caller has the same secret as this process, or both have none. With a secret, the connection must be closed afterwards.

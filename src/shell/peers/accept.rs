@@ -17,12 +17,12 @@ use ringd_storage::log::rejoin_notes::Loss;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
 use super::{admission, book, etcd, snapshots};
-use crate::core::cluster::presence::{Objection, Presence};
+use crate::core::cluster::process_info::{Objection, ProcessInfo};
 use crate::core::cluster::silence::{PROBE_PERIOD_MIN, SILENCE_LIMIT};
 use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Standing;
 use crate::core::input::Input;
-use crate::core::node::handshakes::Greeting;
+use crate::core::node::handshakes::PeerHandshake;
 use crate::core::raft::message::PeerMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
@@ -89,14 +89,14 @@ async fn serve(
     streams: &Rc<PeerStreams>,
     wake: &Notify,
     stream: &mut Stream,
-    (handshake, presence): (Handshake, Option<Presence>),
+    (handshake, info): (Handshake, Option<ProcessInfo>),
     rest: &[u8],
 ) -> io::Result<()> {
-    if admission::check_former_peer(streams, stream, &handshake, presence.clone()).await? {
+    if admission::check_former_peer(streams, stream, &handshake, info.clone()).await? {
         return Ok(());
     }
 
-    let is_own_call = presence.as_ref().is_some_and(|theirs| admission::is_this_process(streams, theirs));
+    let is_own_call = info.as_ref().is_some_and(|theirs| admission::is_this_process(streams, theirs));
 
     let mut out = Vec::new();
     let secret = streams.secret.as_ref();
@@ -107,8 +107,8 @@ async fn serve(
     // Without a proof, any process could claim that this member was removed. A real removal is still noticed, because
     // the members to which this member connects report it, too.
     let standing = Standing { removed_you: handshake.standing.removed_you && is_proven, ..handshake.standing.clone() };
-    let greeting = Greeting { member: handshake.from, standing, presence, is_response: false };
-    let admit = || streams.member.node.borrow().admit(greeting.clone(), admission::reached(streams, handshake.from));
+    let call = PeerHandshake { member: handshake.from, standing, info, is_response: false };
+    let admit = || streams.member.node.borrow().admit(call.clone(), admission::reached(streams, handshake.from));
 
     let mut verdict = check_handshake(streams, &handshake, is_proven);
     if verdict == HandshakeVerdict::Accepted && matches!(admit(), Err(Objection::Unusable(Loss::Missing))) {
@@ -122,7 +122,14 @@ async fn serve(
     };
     let is_accepted = verdict == HandshakeVerdict::Accepted;
     let nonce = secret.filter(|_| is_accepted).map(|_| peer_secret::draw_nonce()).transpose()?;
-    render_verdict_with(&mut out, &verdict, own, &standing, nonce, &admission::presence_lines(streams, handshake.from));
+    render_verdict_with(
+        &mut out,
+        &verdict,
+        own,
+        &standing,
+        nonce,
+        &admission::process_info_lines(streams, handshake.from),
+    );
     if !is_accepted {
         // A new member finds the peer URL of its predecessor in the log, and calls itself until it has applied the removal. If
         // the URL is a mistake, the call reports that.

@@ -11,10 +11,10 @@ use super::send::PAUSE_MAX;
 use super::streams::PeerStreams;
 use crate::config::url::Url;
 use crate::core::cluster::membership::member_id;
-use crate::core::cluster::presence::{Objection, Presence};
+use crate::core::cluster::process_info::{Objection, ProcessInfo};
 use crate::core::cluster::silence::SILENCE_LIMIT;
 use crate::core::input::Input;
-use crate::core::node::handshakes::Greeting;
+use crate::core::node::handshakes::PeerHandshake;
 use crate::shell::boot::identity;
 use crate::shell::host::ending::{die, restart};
 use crate::shell::member::driver::LocalMember;
@@ -22,7 +22,7 @@ use crate::shell::member::outboxes::Peer;
 use crate::shell::net::callers::{call_of, is_authentic};
 use crate::shell::net::stream::Stream;
 use crate::wire::peer_handshake::Handshake;
-use crate::wire::peer_headers::render_presence;
+use crate::wire::peer_headers::render_process_info;
 
 /// Time limit for the member list of a former peer.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
@@ -31,10 +31,10 @@ const ASK_LIMIT: Duration = Duration::from_secs(2);
 /// row, which take longer than that, point to a copy. They are counted instead of timed, because the peer may be paused.
 const OBJECTIONS_TO_A_COPY: u32 = (2 * SILENCE_LIMIT.as_millis() / PAUSE_MAX.as_millis()) as u32;
 
-/// Whether the handshake with this presence comes from this process.
-pub(super) fn is_this_process(streams: &PeerStreams, theirs: &Presence) -> bool {
+/// Whether a handshake comes from this process.
+pub(super) fn is_this_process(streams: &PeerStreams, theirs: &ProcessInfo) -> bool {
     let node = streams.member.node.borrow();
-    theirs.process == node.presence(node.config().id, None).process
+    theirs.process == node.process_info(node.config().id, None).process
 }
 
 /// The process to which this member has a stream, at the peer URL of `member`.
@@ -43,16 +43,16 @@ pub(super) fn reached(streams: &PeerStreams, member: MemberId) -> Option<u64> {
 }
 
 /// The header lines about this process for a handshake with `member`.
-pub(super) fn presence_lines(streams: &PeerStreams, member: MemberId) -> String {
+pub(super) fn process_info_lines(streams: &PeerStreams, member: MemberId) -> String {
     let node = streams.member.node.borrow();
     let founding_id = node.known_members().get(member).map(|it| member_id(&it.peer_urls, &streams.cluster_token));
-    render_presence(&Presence { founding_id, ..node.presence(member, reached(streams, member)) })
+    render_process_info(&ProcessInfo { founding_id, ..node.process_info(member, reached(streams, member)) })
 }
 
 /// Queues all known generations for a member, if it is connected and its version knows them.
 pub(super) fn send_generations(streams: &PeerStreams, peer: &Peer) {
     if reached(streams, peer.id).is_some() {
-        for (member, generation) in streams.member.node.borrow().presence(peer.id, None).generations {
+        for (member, generation) in streams.member.node.borrow().process_info(peer.id, None).generations {
             peer.outbox.borrow_mut().push_generation(member, generation);
         }
         peer.wake.notify();
@@ -88,14 +88,14 @@ async fn store(member: Rc<LocalMember>) {
 ///
 /// # Errors
 /// The reason why the stream must be closed.
-pub(super) async fn take_response(streams: &PeerStreams, greeting: Greeting) -> io::Result<()> {
+pub(super) async fn take_response(streams: &PeerStreams, handshake: PeerHandshake) -> io::Result<()> {
     let member = &streams.member;
-    if let Some(theirs) = &greeting.presence {
+    if let Some(theirs) = &handshake.info {
         learn(streams, theirs.generations.clone()).await;
     }
 
-    let (peer, reached) = (greeting.member, reached(streams, greeting.member));
-    let admitted = member.node.borrow().admit(greeting, reached);
+    let (peer, reached) = (handshake.member, reached(streams, handshake.member));
+    let admitted = member.node.borrow().admit(handshake, reached);
     let is_copy = matches!(admitted, Err(Objection::IsCopy));
     let objections = member.peers.get(peer).map_or(0, |peer| {
         peer.copy_objections.update(|count| if is_copy { count.saturating_add(1) } else { 0 });
@@ -130,9 +130,9 @@ pub(super) async fn check_former_peer(
     streams: &PeerStreams,
     stream: &mut Stream,
     handshake: &Handshake,
-    presence: Option<Presence>,
+    info: Option<ProcessInfo>,
 ) -> io::Result<bool> {
-    let call = call_of(handshake, presence);
+    let call = call_of(handshake, info);
     let is_claimed = || streams.member.node.borrow().is_former_peer(&call);
     if !is_claimed() {
         return Ok(false);

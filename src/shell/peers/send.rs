@@ -20,7 +20,7 @@ use super::{admission, etcd, probes};
 use crate::config::url::Url;
 use crate::core::event::Standing;
 use crate::core::input::Input;
-use crate::core::node::handshakes::Greeting;
+use crate::core::node::handshakes::PeerHandshake;
 use crate::metrics::{self, nanos};
 use crate::shell::boot::identity;
 use crate::shell::host::clock;
@@ -32,7 +32,7 @@ use crate::wire::peer_frame::{Frame, PROTOCOL_VERSION, take_frame};
 use crate::wire::peer_handshake::{
     Handshake, HandshakeVerdict, StreamPurpose, parse_response, render_request_with, verdict,
 };
-use crate::wire::peer_headers::parse_presence;
+use crate::wire::peer_headers::parse_process_info;
 use crate::wire::peer_proof::ProofContext;
 
 /// Pause after the first failed attempt.
@@ -178,20 +178,20 @@ pub async fn open(
         let mut stream = dial::reach(&streams.tls, url).await?;
         is_connected.set(true);
         let mut bytes = Vec::new();
-        render_request_with(&mut bytes, &url.host_port(), &sent, &admission::presence_lines(streams, to));
+        render_request_with(&mut bytes, &url.host_port(), &sent, &admission::process_info_lines(streams, to));
         transfer::send(&mut stream, &bytes).await?;
         bytes.clear();
         let response = http_client::receive_head(&mut stream, &mut bytes, parse_response).await?;
-        let presence = parse_presence(&bytes);
+        let info = parse_process_info(&bytes);
         bytes.drain(..response.head_bytes);
         if let (Some(secret), Some(nonce), 101) = (secret, nonce, response.status) {
             let theirs = response.nonce.ok_or_else(|| io::Error::other("it doesn't use --ringd-peer-secret-file"))?;
             let context = ProofContext { cluster: sent.cluster, caller: (sent.from, nonce), called: (to, theirs) };
             peer_secret::prove(secret, &context, &mut stream, &mut bytes).await?;
         }
-        Ok((stream, response, presence, bytes))
+        Ok((stream, response, info, bytes))
     };
-    let (stream, response, presence, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
+    let (stream, response, info, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
         if error.kind() == io::ErrorKind::TimedOut && is_connected.get() {
             return io::Error::new(
                 error.kind(),
@@ -212,16 +212,16 @@ pub async fn open(
 
     // Rejections have no proofs, so any process at the URL may have sent them.
     let is_authentic = response.member == Some(to) && (secret.is_none() || response.status == 101);
-    let presence = presence.filter(|_| is_authentic);
+    let info = info.filter(|_| is_authentic);
     if let Some(peer) = streams.member.peers.get(to).filter(|_| purpose == StreamPurpose::Messages) {
-        peer.process.set(presence.as_ref().map(|presence| presence.process));
+        peer.process.set(info.as_ref().map(|info| info.process));
     }
 
     // A removed member only gets rejections. The report ends the process, but its log stays usable.
     let standing = response.standing.filter(|standing| is_authentic || standing.removed_you);
     if let Some(standing) = standing.filter(|_| response.cluster == Some(sent.cluster)) {
         let standing = Standing { format_level: level, knows_you: standing.knows_you && is_authentic, ..standing };
-        admission::take_response(streams, Greeting { member: to, standing, presence, is_response: true }).await?;
+        admission::take_response(streams, PeerHandshake { member: to, standing, info, is_response: true }).await?;
     }
 
     match verdict {

@@ -3,7 +3,7 @@
 //! They belong to [`FaultKind::DiskReplaced`]. A lost disk is a volume that wasn't mounted, so the simulator keeps it.
 
 use ringd_core::cluster::rejoin::Verdict;
-use ringd_core::node::handshakes::Greeting;
+use ringd_core::node::handshakes::PeerHandshake;
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::rejoin_notes::Generations;
 use ringd_storage::payload::FormatLevel;
@@ -162,10 +162,10 @@ impl Simulation {
         for peer in (0..self.hosts.len() as HostId).filter(|peer| *peer != host) {
             let (Some(node), Some(original)) = (self.node(peer), self.node(host)) else { continue };
             let id = node.config().id;
-            let reached = self.are_connected(peer, host).then(|| original.presence(id, None).process);
-            let (standing, presence) = (process.node.standing(id), Some(process.node.presence(id, None)));
+            let reached = self.are_connected(peer, host).then(|| original.process_info(id, None).process);
+            let (standing, info) = (process.node.standing(id), Some(process.node.process_info(id, None)));
 
-            match node.admit(Greeting { member: copy.id, standing, presence, is_response: false }, reached) {
+            match node.admit(PeerHandshake { member: copy.id, standing, info, is_response: false }, reached) {
                 Err(_) => self.mark(Mark::RejectedCopy),
                 Ok(input) if reached.is_none() => self.give_input(peer, input),
                 Ok(_) => {

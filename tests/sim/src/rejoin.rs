@@ -3,11 +3,11 @@
 //! A founder that has lost its disk and that no former peer can reach would found a second cluster, if it needs no other member
 //! for that. So such a host listens until a peer calls.
 
-use ringd_core::cluster::presence::{Objection, Presence};
+use ringd_core::cluster::process_info::{Objection, ProcessInfo};
 use ringd_core::cluster::rejoin::{Answer, AnswerKind, Applicant, Call, Listed, Verdict};
 use ringd_core::input::Input;
 use ringd_core::node::Node;
-use ringd_core::node::handshakes::Greeting;
+use ringd_core::node::handshakes::PeerHandshake;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::rejoin_notes::{self, Loss, RejoinNotes};
@@ -181,26 +181,26 @@ impl Simulation {
         let to = Identity { cluster: self.cluster, member: self.hosts[usize::from(host)].id };
         let call_of = |other: HostId| {
             self.node(other)?.known_members().get(to.member)?;
-            let Greeting { member, standing, presence, .. } = self.greeting(other, host)?;
-            Some(Call { from: member, to, standing, presence: presence.unwrap_or_default() })
+            let PeerHandshake { member, standing, info, .. } = self.response(other, host)?;
+            Some(Call { from: member, to, standing, info: info.unwrap_or_default() })
         };
         self.connected_hosts(host).filter_map(call_of).collect()
     }
 
     /// The response of `from` to a handshake of `to`.
-    fn greeting(&self, from: HostId, to: HostId) -> Option<Greeting> {
+    fn response(&self, from: HostId, to: HostId) -> Option<PeerHandshake> {
         let (node, receiver) = (self.node(from)?, self.hosts[usize::from(to)].id);
         let is_current = |host: HostId| self.hosts[usize::from(host)].config.format_level == FormatLevel::CURRENT;
-        let presence = (is_current(from) && is_current(to)).then(|| node.presence(receiver, None));
-        Some(Greeting { member: node.config().id, standing: node.standing(receiver), presence, is_response: true })
+        let info = (is_current(from) && is_current(to)).then(|| node.process_info(receiver, None));
+        Some(PeerHandshake { member: node.config().id, standing: node.standing(receiver), info, is_response: true })
     }
 
     /// Lets `to` decide about the response of `from`. Returns the input, if both run and the response is admitted.
     pub(crate) fn take_response(&mut self, from: HostId, to: HostId) -> Option<Input<'static>> {
-        let greeting = self.greeting(from, to)?;
-        greeting.presence.iter().for_each(|theirs| self.learn_generations(to, theirs));
+        let handshake = self.response(from, to)?;
+        handshake.info.iter().for_each(|theirs| self.learn_generations(to, theirs));
 
-        let objection = match self.node(to)?.admit(greeting, None) {
+        let objection = match self.node(to)?.admit(handshake, None) {
             Ok(input) => return Some(input),
             Err(objection) => objection,
         };
@@ -216,7 +216,7 @@ impl Simulation {
         None
     }
 
-    fn learn_generations(&mut self, host: HostId, theirs: &Presence) {
+    fn learn_generations(&mut self, host: HostId, theirs: &ProcessInfo) {
         let own = &mut self.hosts[usize::from(host)];
         let wall = own.clock(self.now);
         let Some(process) = &mut own.process else { return };
@@ -235,12 +235,12 @@ impl Simulation {
         if !self.rejoins.has_loss {
             return true;
         }
-        let (Some(call), Some(response)) = (self.greeting(from, to), self.greeting(to, from)) else { return false };
+        let (Some(call), Some(response)) = (self.response(from, to), self.response(to, from)) else { return false };
 
-        let presence = call.presence.clone();
-        let admits = |host, greeting| self.node(host).is_some_and(|node| node.admit(greeting, None).is_ok());
+        let info = call.info.clone();
+        let admits = |host, handshake| self.node(host).is_some_and(|node| node.admit(handshake, None).is_ok());
         if admits(to, call) && admits(from, response) {
-            presence.iter().for_each(|theirs| self.learn_generations(to, theirs));
+            info.iter().for_each(|theirs| self.learn_generations(to, theirs));
             return true;
         }
 

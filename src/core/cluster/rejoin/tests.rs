@@ -28,7 +28,7 @@ fn list(you: Identity, has_started: bool) -> Answer {
 fn calls(count: u64, voters: u64) -> Vec<Call> {
     let voters = (1..=voters).map(MemberId::new).collect();
     let standing = Standing { voters, past_bootstrap: true, knows_you: true, ..Standing::default() };
-    let call = |from| Call { from, to: OWN, standing: standing.clone(), presence: Presence::default() };
+    let call = |from| Call { from, to: OWN, standing: standing.clone(), info: ProcessInfo::default() };
     (2..2 + count).map(MemberId::new).map(call).collect()
 }
 
@@ -52,7 +52,7 @@ fn a_majority_of_the_other_voters_must_call() {
 #[test]
 fn members_without_their_own_data_are_no_witnesses() {
     let (mut rejoining, mut founded_again) = (calls(2, 3), calls(2, 3));
-    rejoining[0].presence.is_rejoining = true;
+    rejoining[0].info.is_rejoining = true;
     founded_again[0].standing.past_bootstrap = false;
     assert_eq!([rejoining, founded_again].map(|calls| decide(empty(), &[list(OWN, true)], &calls)), [TOO_FEW; 2]);
 }
@@ -60,7 +60,7 @@ fn members_without_their_own_data_are_no_witnesses() {
 #[test]
 fn the_generation_is_later_than_all_known_ones_whatever_the_clock_says() {
     let mut calls = calls(2, 3);
-    calls[0].presence.generations.insert(OWN.member, Generation { rejoins: 4, at: UnixNanos::new(u64::MAX) });
+    calls[0].info.generations.insert(OWN.member, Generation { rejoins: 4, at: UnixNanos::new(u64::MAX) });
     assert_eq!(decide(empty(), &[list(OWN, true)], &calls), Verdict::Rejoin(OWN, Generation { rejoins: 5, at: NOW }));
 }
 
@@ -88,7 +88,7 @@ fn a_cluster_is_recognized_by_an_id_or_the_token() {
     assert_eq!(decide(founder_of(9, 9), &[answer], &calls), Verdict::FirstStart);
 
     let mut call = calls[0].clone();
-    call.presence.founding_id = Some(MemberId::new(9));
+    call.info.founding_id = Some(MemberId::new(9));
     assert_eq!(decide(founder_of(9, 9), &[], &[call]), TOO_FEW, "a call suffices");
 }
 

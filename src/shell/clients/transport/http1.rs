@@ -26,7 +26,7 @@ use crate::wire::http_body::{ReaderAction, RequestReader};
 use crate::wire::http_request::RequestError;
 use crate::wire::http_response::{CONTINUE, TOO_MANY_BODIES};
 use crate::wire::peer_handshake::{is_handshake, parse_request};
-use crate::wire::peer_headers::parse_presence;
+use crate::wire::peer_headers::parse_process_info;
 use crate::wire::websocket::{Websocket, WebsocketEvent};
 
 /// Maximum number of a connection's writes in progress. Further requests wait in the input buffer.
@@ -147,7 +147,7 @@ fn take_requests(
                             out.extend_from_slice(RequestError::Malformed("peer handshake").response());
                             return Progress::Close;
                         };
-                        let opening = Opening::Ringd(Box::new((handshake, parse_presence(request))));
+                        let opening = Opening::Ringd(Box::new((handshake, parse_process_info(request))));
                         input.advance(request.len());
                         return Progress::MemberStream(opening);
                     }

@@ -5,7 +5,7 @@
 //!
 //! `http1` and `http2` have the two protocols, and `json` has the JSON gateway of the v3 API.
 
-use crate::core::cluster::presence::Presence;
+use crate::core::cluster::process_info::ProcessInfo;
 use crate::wire::peer_handshake::Handshake;
 
 pub(crate) mod http1;
@@ -16,7 +16,7 @@ pub(crate) mod text;
 
 /// How another member has begun a connection for raft.
 pub enum Opening {
-    Ringd(Box<(Handshake, Option<Presence>)>),
+    Ringd(Box<(Handshake, Option<ProcessInfo>)>),
     /// With a request of etcd, which is still in the input.
     Etcd,
 }

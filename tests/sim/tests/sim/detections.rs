@@ -156,7 +156,7 @@ impl Detection {
     pub const fn of_rejoin(mutation: RejoinMutation) -> Self {
         let (name, text) = match mutation {
             RejoinMutation::VoteAtOnce => ("rejoined_member_does_not_vote_before_it_has_caught_up", " votes in term "),
-            RejoinMutation::NeedNoWitnesses => ("two_of_three_members_do_not_rejoin", "expect l down"),
+            RejoinMutation::NeedNoMajority => ("two_of_three_members_do_not_rejoin", "expect l down"),
             RejoinMutation::AcceptOldDirectory => ("old_directory_does_not_vote", " votes in term "),
             RejoinMutation::AcceptCopy => ("copies_do_not_displace_a_member", " displaces it "),
         };

@@ -121,7 +121,7 @@ fn loses_disks(plan: &Plan) -> bool {
 /// Like [`find_mutation`].
 fn find_unsafe_rejoin(mutation: RejoinMutation) -> Option<String> {
     let text = match mutation {
-        RejoinMutation::NeedNoWitnesses => "only one of three members has data",
+        RejoinMutation::NeedNoMajority => "only one of three members has data",
         RejoinMutation::AcceptOldDirectory => "serves with an old directory",
         _ => Detection::of_rejoin(mutation).text,
     };

@@ -10,7 +10,7 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::wire::http_response::{HTML, JSON, ResponseHead, TEXT, append_response, append_response_bytes};
-use crate::wire::peer_headers::{StartHeaders, render_presence};
+use crate::wire::peer_headers::{StartHeaders, render_process_info};
 
 /// Serves a request that needs only the applied state.
 pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut Vec<u8>) {
@@ -32,10 +32,9 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
     let json = ResponseHead { content_type: JSON, ..responder.head(200, context, &date) };
     let of_cluster = ResponseHead { cluster_id: Some(responder.cluster_id()), ..json };
     let peer_lines = || {
-        let presence = node.presence(node.config().id, None);
-        let start =
-            StartHeaders { token: Some(front.cluster_token), has_peers: presence.is_rejoining, archive_end: None };
-        start.render() + &render_presence(&presence)
+        let info = node.process_info(node.config().id, None);
+        let start = StartHeaders { token: Some(front.cluster_token), has_peers: info.is_rejoining, archive_end: None };
+        start.render() + &render_process_info(&info)
     };
     match route {
         Route::Members if method == Method::Get => {

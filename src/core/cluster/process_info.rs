@@ -19,7 +19,7 @@ pub const GENERATIONS_MAX: usize = 64;
 
 /// What a process says about itself in a handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Presence {
+pub struct ProcessInfo {
     /// Differs for each process.
     pub process: u64,
     /// The process to which the sender has a stream, at the peer URL of the receiver.
@@ -45,13 +45,13 @@ pub enum Objection {
     NotStored,
 }
 
-impl Presence {
+impl ProcessInfo {
     #[must_use]
     pub fn generation(&self, member: MemberId) -> Generation {
         self.generations.get(&member).copied().unwrap_or_default()
     }
 
-    /// Compares this presence of member `own` with that of `peer`. `newest` is the latest known generation of `peer`.
+    /// Compares this description of member `own` with that of `peer`. `newest` is the latest known generation of `peer`.
     pub(crate) fn objection(
         &self,
         own: MemberId,
