@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringd_storage::ids::MemberId;
+use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::payload::MemberRecord;
+use ringd_storage::payload::history_id::{HistoryId, NewHistoryId};
 pub use ringd_storage::payload::members::{BOOTSTRAP_TERM, cluster_id, member_id};
 
 #[doc(hidden)]
@@ -100,9 +101,15 @@ pub struct Membership {
     removed: BTreeSet<MemberId>,
     /// The learners that only a client can promote. Learners that are promoted automatically are not included.
     learners: BTreeSet<MemberId>,
+    /// See [`super::history_id`].
+    pub(crate) history_id: Option<HistoryId>,
 }
 
 impl Membership {
+    pub(crate) fn apply_history_id(&mut self, new: NewHistoryId, index: RaftIndex) {
+        self.history_id = Some(new.apply(self.history_id, index));
+    }
+
     /// Adds or replaces a member. Returns whether this changed the member list.
     pub fn put(&mut self, member: Member) -> bool {
         self.members.insert(member.id, member.clone()).is_none_or(|before| before != member)

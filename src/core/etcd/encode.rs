@@ -54,6 +54,7 @@ pub(crate) fn has_request(command: &Command<'_>, version: EtcdVersion) -> bool {
         | Command::Comparison(_)
         | Command::Erasure(_)
         | Command::Takeover
+        | Command::HistoryId(_)
         | Command::Align(_) => false,
     }
 }

@@ -7,6 +7,7 @@ use ringd_storage::payload::codec::{self, CodecError};
 use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::conf_change::{self, ConfChange};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureStep};
+use ringd_storage::payload::history_id::HistoryId;
 use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{
@@ -182,6 +183,10 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "authRevision", revision.get());
         }
         Command::Takeover => put(object, "command", "takeover"),
+        Command::HistoryId(new) => {
+            put(object, "command", "history-id");
+            put(object, "id", format!("{:x}", new.number));
+        }
         Command::V3By { by, write } => {
             let mut author = Map::new();
             describe_v3::by(&mut author, *by);
@@ -346,6 +351,13 @@ pub fn item(key: &[u8], value: &[u8]) -> Object {
             put(&mut object, "of_index", record.entry.get());
             erased_until(&mut object, &record.until);
             put(&mut object, "finished", record.finished.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>());
+        })
+    } else if class == ItemClass::HistoryId as u8 {
+        codec::decode(value).map(|id: HistoryId| {
+            put(&mut object, "type", "history-id");
+            put(&mut object, "cluster", id.cluster.to_string());
+            put(&mut object, "root", format!("{:x}", id.root));
+            put(&mut object, "branch", format!("{:x}", id.branch));
         })
     } else if class == ItemClass::Origin as u8 {
         codec::decode(value).map(|record: OriginRecord| {

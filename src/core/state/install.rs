@@ -113,6 +113,8 @@ impl StateLoader {
             self.erasure = Erasure::read_item(value)?;
         } else if class == ItemClass::Origin as u8 {
             self.origin = Some(codec::decode(value).map_err(|error| error.to_string())?);
+        } else if class == ItemClass::HistoryId as u8 {
+            self.members.history_id = Some(codec::decode(value).map_err(|error| error.to_string())?);
         } else {
             self.auth.read_item(key, value).map_err(|error| error.to_string())?;
         }

@@ -546,6 +546,10 @@ impl Machine {
                 applied = Applied::Takeover;
                 None
             }
+            Command::HistoryId(new) => {
+                self.members.apply_history_id(*new, RaftIndex::new(entry.index));
+                None
+            }
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };
@@ -667,6 +671,9 @@ impl Machine {
         }
         if let Some(bump) = &self.mvcc.bump {
             push_item(out, &[&[ItemClass::Origin as u8], BUMP_KEY], |out| codec::encode_into(bump, out));
+        }
+        if let Some(id) = &self.members.history_id {
+            push_item(out, &[&[ItemClass::HistoryId as u8]], |out| codec::encode_into(id, out));
         }
         if self.format_level >= FormatLevel::LEVEL_3 {
             push_item(out, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&self.format_level, out));

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::conf_change::{self, ConfChange};
+use super::history_id::NewHistoryId;
 use super::{
     AlarmKind, AlarmRecord, AuthWrite, ComparisonRecord, FormatLevel, KeyWrite, MemberRecord, PAYLOAD_VERSION,
     PayloadError, ProposalId, codec, erasure, v3, v3_auth,
@@ -144,6 +145,8 @@ pub enum Command<'a> {
     Etcd(#[serde(with = "serde_bytes")] &'a [u8]),
     /// Ends the trial of a cluster that comes from etcd. This is the first entry that etcd can't read.
     Takeover,
+    /// Gives the cluster its history ID, or another branch of it.
+    HistoryId(NewHistoryId),
     // New commands belong here: serde doesn't count a skipped variant when it decodes, but does when it encodes.
     /// Raises a cluster that comes from etcd to format level 6, and sets the auth revision of all members. It has no number of its
     /// own, and is encoded as a [`Command::Etcd`] that begins with [`ALIGN_PREFIX`].
@@ -197,6 +200,7 @@ impl<'a> Command<'a> {
             Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
             Self::Comparison(_) | Self::Erasure(_) | Self::Etcd(_) | Self::Takeover => FormatLevel::LEVEL_5,
             Self::Align(_) => FormatLevel::LEVEL_6,
+            Self::HistoryId(_) => FormatLevel::LEVEL_8,
             Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
         }
     }

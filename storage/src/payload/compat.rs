@@ -46,9 +46,14 @@ impl<'a> Proposal<'a> {
         command::Proposal::from(self.clone()).encode_into(out);
     }
 
-    /// A valid command that [`Command`] lacks is a [`PayloadError::Version`].
+    /// A valid command that [`Command`] lacks is a [`PayloadError::Version`]. Every log has a history ID, so that command appears as
+    /// the rise of the format level that it causes.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, PayloadError> {
-        command::Proposal::decode(bytes)?;
+        let command::Proposal { id, at, command } = command::Proposal::decode(bytes)?;
+        if let command::Command::HistoryId(_) = command {
+            return Ok(Self { id, at, command: Command::RaiseFormatLevel(command.format_level()) });
+        }
+
         codec::decode(&bytes[1..]).map_err(|_| PayloadError::Version { version: bytes[0] })
     }
 

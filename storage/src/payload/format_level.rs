@@ -37,8 +37,11 @@ impl FormatLevel {
     /// Adds terms and numbers to the proposals between members, which can therefore be repeated.
     #[doc(hidden)]
     pub const LEVEL_7: Self = Self(7);
+    /// Adds the history ID.
+    #[doc(hidden)]
+    pub const LEVEL_8: Self = Self(8);
     /// The highest level that this version can read.
-    pub const CURRENT: Self = Self::LEVEL_7;
+    pub const CURRENT: Self = Self::LEVEL_8;
 
     #[must_use]
     pub const fn new(number: u32) -> Self {

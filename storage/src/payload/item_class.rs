@@ -45,6 +45,8 @@ pub enum ItemClass {
     Erasure = 23,
     /// Empty: [`super::origin::OriginRecord`]. Missing unless the cluster comes from etcd.
     Origin = 24,
+    /// Empty: [`super::history_id::HistoryId`]. Missing below level 8.
+    HistoryId = 25,
 }
 
 impl ItemClass {
@@ -56,6 +58,7 @@ impl ItemClass {
             9..=14 | 20 | 21 => Some(FormatLevel::LEVEL_2),
             22 => Some(FormatLevel::LEVEL_3),
             23 | 24 => Some(FormatLevel::LEVEL_5),
+            25 => Some(FormatLevel::LEVEL_8),
             _ => None,
         }
     }

@@ -24,6 +24,8 @@ pub mod detached;
 pub mod erasure;
 mod format_level;
 #[doc(hidden)]
+pub mod history_id;
+#[doc(hidden)]
 pub mod item_class;
 pub mod key_value;
 #[doc(hidden)]

@@ -20,6 +20,7 @@ use ringd_storage::payload::client::{CLIENT_VERSION, TRACED_CLIENT_VERSION};
 use ringd_storage::payload::codec;
 use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
+use ringd_storage::payload::history_id::NewHistoryId;
 use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{
@@ -107,6 +108,7 @@ fn the_numbers_of_enums_are_documented() {
         ItemClass::FormatLevel,
         ItemClass::Erasure,
         ItemClass::Origin,
+        ItemClass::HistoryId,
     ];
     assert_eq!(numbers("item_classes"), classes.map(|class| (format!("{class:?}"), class as u8)));
     // The number of the command follows the version byte and three zeros: two numbers of the id, and the time.
@@ -131,6 +133,7 @@ fn the_numbers_of_enums_are_documented() {
         ("Erasure", Command::Erasure(ErasureStep::Begin(ErasedUntil::default()))),
         ("Etcd", Command::Etcd(b"")),
         ("Takeover", Command::Takeover),
+        ("HistoryId", Command::HistoryId(NewHistoryId { cluster: IDENTITY.cluster, number: 1, replaces: None })),
     ];
     let encoded: Vec<(String, u8)> = commands
         .into_iter()
@@ -501,11 +504,12 @@ fn golden_versions(format_level: FormatLevel, revision: u64) -> Vec<(Vec<u8>, Ve
 }
 
 /// The format levels with long values, each with the versions of its whole states and layers.
-const LEVELS: [(FormatLevel, [u32; 2]); 4] = [
+const LEVELS: [(FormatLevel, [u32; 2]); 5] = [
     (FormatLevel::LEVEL_4, [5, 6]),
     (FormatLevel::LEVEL_5, [7, 8]),
     (FormatLevel::LEVEL_6, [9, 10]),
     (FormatLevel::LEVEL_7, [11, 12]),
+    (FormatLevel::LEVEL_8, [13, 14]),
 ];
 
 /// A whole state and a layer.
