@@ -124,6 +124,8 @@ pub struct Metrics {
     pub ready_after: Cell<u64>,
     /// Duration of the recovery of the data directory.
     pub recovery: Cell<u64>,
+    /// 1 while a path doesn't lead to the open directory.
+    pub(crate) directory_displaced: Cell<u64>,
     /// Number of accepted connections, including those of other members.
     pub accepted: Cell<u64>,
     /// Connections that were rejected because there were too many.
@@ -205,6 +207,7 @@ impl Default for Metrics {
             snapshot_saved: Cell::default(),
             ready_after: Cell::default(),
             recovery: Cell::default(),
+            directory_displaced: Cell::default(),
             accepted: Cell::default(),
             turned_away: Cell::default(),
             evicted: Cell::default(),

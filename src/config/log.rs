@@ -107,7 +107,7 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("etcdmain", &["ringd"]),
     ("etcdserver", &["ringd::shell", "ringd_core"]),
     ("proxy/httpproxy", &["ringd::shell::proxy", "ringd::shell::memory::proxy"]),
-    ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::bootstrap"]),
+    ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::step"]),
     (
         "raft",
         &[
@@ -320,7 +320,7 @@ mod tests {
             ("ringd::shell::run", "embed"),
             ("ringd::shell::member::driver", "raft"),
             ("ringd::shell::peers::send", "rafthttp"),
-            ("ringd::shell::boot::bootstrap", "etcdserver/membership"),
+            ("ringd::shell::boot::step", "etcdserver/membership"),
             ("ringd::shell::host::clock", "etcdserver"),
             ("glommio::executor", "glommio"),
         ] {

@@ -149,6 +149,8 @@ pub struct Scrape {
     pub history_limit_bytes: u64,
     /// Whether the state of this member differs from that of the majority.
     pub state_differs: bool,
+    /// The number of peer URLs at which a member of another cluster or history answers.
+    pub foreign_peers: u64,
     pub rejoins: u64,
     /// Since 1970.
     pub last_rejoin_seconds: u64,

@@ -392,6 +392,11 @@ const TABLE: &[MetricRow] = &[
         Gauge(|_, s| float(s.damaged_values)),
     ),
     (
+        "ringd_directory_displaced",
+        "1 while the path of the data or WAL directory doesn't lead to the files that the member has open, else 0.",
+        Gauge(|m, _| get(&m.directory_displaced)),
+    ),
+    (
         "ringd_disk_bytes",
         "Size of the files of this member, by kind: log, snapshots, history, kept_changes, index, replaced, archive_queue, copies or deleting.",
         LabeledGauges(|_, s| {
@@ -405,6 +410,11 @@ const TABLE: &[MetricRow] = &[
         Gauge(|_, s| float(s.disk_free_bytes)),
     ),
     ("ringd_disk_full", "1 while the disk is too full for writes, else 0.", Gauge(|_, s| flag(s.disk_full))),
+    (
+        "ringd_foreign_peers",
+        "Peers at whose URL a member of another cluster or with another history answers.",
+        Gauge(|_, s| float(s.foreign_peers)),
+    ),
     (
         "ringd_format_level",
         "The format level that all members support. Members of lower levels cannot join.",
@@ -569,6 +579,11 @@ const TABLE: &[MetricRow] = &[
         Gauge(|m, _| get(&m.snapshot_saved) / NANOS_PER_SECOND),
     ),
     (
+        "ringd_start_waiting",
+        "1 while the start waits for other members or the operator, with the label reason, and afterwards 0.",
+        LabeledGauges(|_, _| vec![(vec![("reason", "none".to_owned())], 0.0)]),
+    ),
+    (
         "ringd_state_comparisons_total",
         "Comparisons of the states of the members, by result: equal, incomplete, minority or no_majority.",
         LabeledCounters(|m, _| {
@@ -688,15 +703,32 @@ fn writes(store: &StoreCounts, select: fn((u64, u64)) -> u64) -> Vec<LabeledValu
 
 /// Appends the text of `/metrics` in version 0.0.4 of Prometheus' text format.
 pub fn render(out: &mut Vec<u8>, metrics: &Metrics, scrape: &Scrape) {
-    let families = families(metrics, scrape);
+    encode(out, &families(metrics, scrape));
+}
+
+/// Like [`render`], for a member whose start waits for `reason`.
+pub(crate) fn render_waiting(out: &mut Vec<u8>, reason: &str) {
+    let samples = [
+        ("etcd_server_has_leader", vec![(Vec::new(), 0.0)]),
+        ("ringd_start_waiting", info("reason", reason)),
+        ("ringd_version", info("version", env!("CARGO_PKG_VERSION"))),
+    ];
+    let families = samples.map(|(name, samples)| {
+        let row = TABLE.iter().find(|(known, ..)| *known == name).expect("the table has all metrics");
+        family(row, samples.into_iter().map(gauge).collect())
+    });
+    encode(out, &families);
+}
+
+fn encode(out: &mut Vec<u8>, families: &[MetricFamily]) {
     TextEncoder::new()
-        .encode(&families, out)
+        .encode(families, out)
         .expect("every family has a name and samples, and writing to memory cannot fail");
 }
 
 /// The metrics that have values. The encoder rejects those without values.
 fn families(metrics: &Metrics, scrape: &Scrape) -> Vec<MetricFamily> {
-    let rows = TABLE.iter().map(|(name, help, source)| {
+    let rows = TABLE.iter().map(|row @ (.., source)| {
         let samples = match source {
             Counter(read) => vec![counter((Vec::new(), read(metrics, scrape)))],
             Gauge(read) => vec![gauge((Vec::new(), read(metrics, scrape)))],
@@ -721,14 +753,18 @@ fn families(metrics: &Metrics, scrape: &Scrape) -> Vec<MetricFamily> {
             EmptyDistribution => vec![histogram(Vec::new(), &Histogram::of_seconds(&DISK_BOUNDS))],
         };
 
-        let mut family = MetricFamily::default();
-        family.set_name((*name).to_owned());
-        family.set_help((*help).to_owned());
-        family.set_field_type(source.kind());
-        family.set_metric(samples);
-        family
+        family(row, samples)
     });
     rows.filter(|family| !family.get_metric().is_empty()).collect()
+}
+
+fn family((name, help, source): &MetricRow, samples: Vec<Metric>) -> MetricFamily {
+    let mut family = MetricFamily::default();
+    family.set_name((*name).to_owned());
+    family.set_help((*help).to_owned());
+    family.set_field_type(source.kind());
+    family.set_metric(samples);
+    family
 }
 
 fn with_labels(labels: Vec<(&'static str, String)>) -> Metric {

@@ -12,6 +12,7 @@ pub mod memory;
 pub mod net;
 pub mod peers;
 pub mod proxy;
+mod restart;
 pub mod root_password;
 pub mod run;
 pub mod searches;

@@ -14,7 +14,6 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::recover::clear_tail_cut;
-use ringd_storage::log::rejoin_notes::Loss;
 
 use super::auth::access::AccessControl;
 use super::auth::credentials::Credentials;
@@ -26,7 +25,7 @@ use super::boot::identity::token_hash;
 use super::boot::load::LoadProgress;
 use super::boot::open::{Opened, Resources, given_peer_urls, open_node};
 use super::boot::role::{self, ProcessRole};
-use super::boot::{check, directory, rejoin};
+use super::boot::{check, directory};
 use super::clients::call::deliver;
 use super::clients::connection::engine::Engine;
 use super::clients::connection::listener::ConnectionLimits;
@@ -51,11 +50,11 @@ use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
 use super::net::tls::files::{TlsContext, TlsPurpose};
 use super::net::{peer_secret, tls};
+use super::peers::accept;
 use super::peers::streams::PeerStreams;
-use super::peers::{accept, admission};
 use super::root_password;
 use super::searches::HistoryFiles;
-use super::{peers, proxy};
+use super::{peers, proxy, restart};
 use crate::config::Timeouts;
 use crate::config::container::{PROXY_HAS_NO_USERS, RootPassword};
 use crate::config::server::Config;
@@ -126,23 +125,11 @@ pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
             }
             StopReason::Removed => {
                 stop_cleanly(&streams, "this member was removed").await;
-                restart_as_successor(config, &streams).await;
+                restart::as_successor(config, &streams).await;
                 Ok(())
             }
         }
     })
-}
-
-/// Restarts a removed member if its cluster has a new one with its peer URL. Start scripts remove a member and add it again.
-async fn restart_as_successor(config: &Config, streams: &PeerStreams) {
-    let (own, is_possible) = {
-        let node = streams.member.node.borrow();
-        (Identity { cluster: node.config().cluster, member: node.config().id }, node.may_have_successor())
-    };
-    let peers = streams.member.peers.all().iter().map(|peer| peer.urls()).collect();
-    if is_possible && rejoin::has_successor(config, &streams.tls, own, peers).await {
-        admission::give_up_log(streams, Loss::Removed, "the cluster has a new member with the peer URL of this one");
-    }
 }
 
 enum StopReason {
@@ -197,7 +184,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         }
         opened => opened?,
     };
-    let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
+    let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?
+        .advertising(&config.initial_advertise_peer_urls);
     let (client_tls, peer_tls) = (Rc::new(client_tls), Rc::new(peer_tls.connecting_from(config.local_peer_address)));
 
     let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
@@ -339,6 +327,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     spawn_client_tasks(front, config.timeouts);
     spawn_peer_tasks(&streams);
+    glommio::spawn_local(restart::for_former_peers(config.clone(), Rc::clone(&streams))).detach();
+    glommio::spawn_local(restart::follow_directory(config.clone(), Rc::clone(&streams))).detach();
 
     // The log line describes the state after the replay, unless an entry waits for a value from the disk.
     member.turn();

@@ -3,14 +3,17 @@
 use ringd_storage::ids::{Generation, MemberId, RaftIndex, Term};
 
 use super::peer_handshake::{URLS, URLS_MAX, hex, list};
+use crate::core::cluster::history_id::HistoryClaim;
 use crate::core::cluster::process_info::{GENERATIONS_MAX, ProcessInfo};
 use crate::core::raft::replica::LogPosition;
 
 /// The process, the reached process or `-`, 1 during a rejoin or else 0, and `MEMBER=GENERATION` for each generation.
 const PROCESS_INFO: &str = "X-Ringd-Presence";
 const FOUNDING_ID: &str = "X-Ringd-Founding-ID";
+/// `none INDEX`, or the root, its index, and the branch or `-`. 0.5.0 doesn't know this header either.
+const HISTORY_ID: &str = "X-Ringd-History-ID";
 const TOKEN: &str = "X-Ringd-Token";
-const HAS_PEERS: &str = "X-Ringd-Has-Peers";
+const HAS_RUN: &str = "X-Ringd-Has-Peers";
 const ARCHIVE_END: &str = "X-Ringd-Archive-End";
 const INDEX: &str = "X-Raft-Index";
 
@@ -24,16 +27,35 @@ fn find<'a>(head: &'a [u8], name: &str) -> Option<&'a str> {
 
 /// The header lines for a handshake or its response.
 pub fn render_process_info(info: &ProcessInfo) -> String {
-    let ProcessInfo { process, reached, founding_id, is_rejoining, generations } = info;
-    let reached = reached.map_or_else(|| "-".to_owned(), |process| format!("{process:x}"));
+    let ProcessInfo { process, reached, founding_id, is_rejoining, generations, history } = info;
+    let reached = render_optional(*reached);
     let generations: Vec<_> =
         generations.iter().map(|(member, generation)| format!(" {member}={generation}")).collect();
     let founding_id = founding_id.map_or_else(String::new, |id| format!("{FOUNDING_ID}: {id}\r\n"));
-    format!(
-        "{PROCESS_INFO}: {process:x} {reached} {}{}\r\n{founding_id}",
-        u8::from(*is_rejoining),
-        generations.concat()
-    )
+    let history = history.map_or_else(String::new, |claim| format!("{HISTORY_ID}: {}\r\n", render_claim(claim)));
+
+    let (is_rejoining, generations) = (u8::from(*is_rejoining), generations.concat());
+    format!("{PROCESS_INFO}: {process:x} {reached} {is_rejoining}{generations}\r\n{founding_id}{history}")
+}
+
+fn render_optional(number: Option<u64>) -> String {
+    number.map_or_else(|| "-".to_owned(), |number| format!("{number:x}"))
+}
+
+fn render_claim(claim: HistoryClaim) -> String {
+    match claim {
+        HistoryClaim::NoneUntil(index) => format!("none {index}"),
+        HistoryClaim::Id { root, index, branch } => format!("{root:x} {index} {}", render_optional(branch)),
+    }
+}
+
+fn parse_claim(text: &str) -> Option<HistoryClaim> {
+    let mut words = text.split(' ');
+    let (root, index) = (words.next()?, RaftIndex::new(words.next()?.parse().ok()?));
+    Some(match root {
+        "none" => HistoryClaim::NoneUntil(index),
+        _ => HistoryClaim::Id { root: hex(root)?, index, branch: hex(words.next()?) },
+    })
 }
 
 /// Returns `None` if the header is missing or invalid.
@@ -49,6 +71,7 @@ pub fn parse_process_info(head: &[u8]) -> Option<ProcessInfo> {
         founding_id: find(head, FOUNDING_ID).and_then(hex).map(MemberId::new),
         is_rejoining: words.next()? == "1",
         generations: words.take(GENERATIONS_MAX).map(generation).collect::<Option<_>>()?,
+        history: find(head, HISTORY_ID).and_then(parse_claim),
     })
 }
 
@@ -67,8 +90,8 @@ pub fn parse_index(head: &[u8]) -> RaftIndex {
 pub struct StartHeaders {
     /// A hash of `--initial-cluster-token`.
     pub token: Option<u64>,
-    /// Whether the process has no log, but knows that its cluster exists.
-    pub has_peers: bool,
+    /// Whether the process runs no log, but has files which prove that its cluster has existed.
+    pub has_run: bool,
     /// The last entry of the archive from which the process would restore the cluster.
     pub archive_end: Option<LogPosition>,
 }
@@ -77,7 +100,7 @@ impl StartHeaders {
     pub fn render(&self) -> String {
         let lines = [
             self.token.map(|token| format!("{TOKEN}: {token:x}\r\n")),
-            self.has_peers.then(|| format!("{HAS_PEERS}: 1\r\n")),
+            self.has_run.then(|| format!("{HAS_RUN}: 1\r\n")),
             self.archive_end.map(|(term, index)| format!("{ARCHIVE_END}: {term} {index}\r\n")),
         ];
         lines.into_iter().flatten().collect()
@@ -90,7 +113,7 @@ impl StartHeaders {
         };
         Self {
             token: find(head, TOKEN).and_then(hex),
-            has_peers: find(head, HAS_PEERS).is_some(),
+            has_run: find(head, HAS_RUN).is_some(),
             archive_end: find(head, ARCHIVE_END).and_then(position),
         }
     }
@@ -102,9 +125,13 @@ mod tests {
 
     #[test]
     fn headers_read_back_and_invalid_ones_count_as_missing() {
-        for line in
-            ["X-Ringd-Presence: a1 - 0\r\n", "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\nX-Ringd-Founding-ID: d\r\n"]
-        {
+        for line in [
+            "X-Ringd-Presence: a1 - 0\r\n",
+            "X-Ringd-Presence: a1 - 0\r\nX-Ringd-History-ID: none 17\r\n",
+            "X-Ringd-Presence: a1 - 0\r\nX-Ringd-History-ID: ab 5 -\r\n",
+            "X-Ringd-Presence: a1 - 0\r\nX-Ringd-History-ID: ab 5 cd\r\n",
+            "X-Ringd-Presence: a1 b2 1 c=1-5 ff=12-7\r\nX-Ringd-Founding-ID: d\r\n",
+        ] {
             assert_eq!(render_process_info(&parse_process_info(line.as_bytes()).unwrap()), line);
             assert_eq!(parse_process_info(format!("HTTP/1.1 200 OK\r\n\r\n{line}").as_bytes()), None, "in the body");
         }
@@ -113,7 +140,7 @@ mod tests {
         }
 
         let all =
-            StartHeaders { token: Some(0xabc), has_peers: true, archive_end: Some((Term::new(3), RaftIndex::new(17))) };
+            StartHeaders { token: Some(0xabc), has_run: true, archive_end: Some((Term::new(3), RaftIndex::new(17))) };
         for headers in [all, StartHeaders::default()] {
             assert_eq!(StartHeaders::parse(headers.render().as_bytes()), headers);
         }

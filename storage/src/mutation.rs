@@ -138,11 +138,14 @@ pub enum RejoinMutation {
     AcceptOldDirectory,
     /// Members accept a second process of a running member.
     AcceptCopy,
+    /// A member ignores the history IDs.
+    AcceptOtherHistory,
 }
 
 #[doc(hidden)]
 impl RejoinMutation {
-    pub const ALL: [Self; 4] = [Self::VoteAtOnce, Self::NeedNoMajority, Self::AcceptOldDirectory, Self::AcceptCopy];
+    pub const ALL: [Self; 5] =
+        [Self::VoteAtOnce, Self::NeedNoMajority, Self::AcceptOldDirectory, Self::AcceptCopy, Self::AcceptOtherHistory];
 
     /// Like [`turn_on`].
     pub fn turn_on(mutation: Option<Self>) {

@@ -69,7 +69,7 @@ fn assert_logs_are_in_use(cluster: &Cluster) {
         let entries = ["", "wal"].map(|name| path(cluster, member, name).read_dir().expect("a directory"));
         for entry in entries.into_iter().flatten() {
             let name = entry.expect("an entry").file_name().into_string().expect("text");
-            let traces = ["generation-", "unusable-", "replaced-", "removed-"];
+            let traces = ["generation-", "disputed", "unusable-", "replaced-", "removed-"];
             assert!(!traces.iter().any(|trace| name.starts_with(trace)), "m{member} has {name}");
         }
     }
@@ -102,9 +102,9 @@ fn a_false_report_of_a_removal_changes_no_file() {
     });
     assert!(!cluster.log(0).contains("as the new member"), "{}", cluster.log(0));
 
-    // The member ends, so that its supervisor starts it with its log again.
+    // The report holds only while it is repeated.
     drop(impostor);
-    assert_eq!(cluster.wait_for_exit(0).0, Some(1));
-    (0..2).for_each(|member| cluster.restart(member));
+    cluster.restart(1);
+    cluster.wait_until_served(0);
     assert_logs_are_in_use(&cluster);
 }

@@ -19,21 +19,21 @@ use super::load::Load;
 use crate::tls::common::mutual_flags;
 
 const EXISTING: &str = "--initial-cluster-state=existing";
-const VOTES_AGAIN: &str = "has caught up, and votes again";
+pub(super) const VOTES_AGAIN: &str = "has caught up, and votes again";
 
 /// Starts a member whose flags name all nodes.
-fn start(cluster: &mut Cluster, member: usize) {
+pub(super) fn start(cluster: &mut Cluster, member: usize) {
     cluster.spawn(member, &cluster.initial(&cluster.all()), &[]);
 }
 
 /// Starts a member as kubeadm does: its flags name only itself and the earlier members.
-fn start_in_order(cluster: &mut Cluster, member: usize) {
+pub(super) fn start_in_order(cluster: &mut Cluster, member: usize) {
     let initial = cluster.initial(&cluster.all()[..=member]);
     cluster.spawn(member, &initial, if member == 0 { &[] } else { &[EXISTING] });
 }
 
 /// Starts the first member alone, and adds the others.
-fn grow(mut cluster: Cluster) -> Cluster {
+pub(super) fn grow(mut cluster: Cluster) -> Cluster {
     for member in cluster.all() {
         if member > 0 {
             cluster.add(0, member);
@@ -45,7 +45,7 @@ fn grow(mut cluster: Cluster) -> Cluster {
     with_key(cluster)
 }
 
-fn three(flags: &[&str]) -> Cluster {
+pub(super) fn three(flags: &[&str]) -> Cluster {
     with_key(Cluster::new(3, flags).with_elections().started())
 }
 
@@ -56,7 +56,7 @@ pub(super) fn three_with_secret() -> Cluster {
 }
 
 /// Writes the key `old`, and waits until no member abstains from votes.
-fn with_key(cluster: Cluster) -> Cluster {
+pub(super) fn with_key(cluster: Cluster) -> Cluster {
     put(&cluster, 0, "old");
     cluster.wait_until_equal();
     wait_until("all votes", || cluster.all().iter().all(|member| !path(&cluster, *member, "wal/tail-cut").exists()));
@@ -84,7 +84,7 @@ fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     all.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
@@ -146,10 +146,11 @@ fn two_wiped_members_wait_for_the_operator() {
         (0..2).for_each(|member| assert_waits(&cluster, member, "quorum.md"));
 
         // The steps of quorum.md.
-        cluster.kill(2);
+        (0..3).for_each(|member| cluster.kill(member));
         cluster.spawn(2, &cluster.initial(&[2]), &["--force-new-cluster"]);
         assert!(has(&cluster, 2, "old"));
         cluster.add(2, 0);
+        cluster.spawn(0, &cluster.initial(&[0, 2]), &[EXISTING]);
         assert!(has(&cluster, 0, "old"));
     }
 }
@@ -173,14 +174,14 @@ fn a_founder_stops_when_its_former_peers_call_later() {
 
     cluster.kill(1);
     cluster.restart(1);
-    let (code, log) = cluster.wait_for_exit(0);
-    let remedies = ["move the directory aside", "--force-new-cluster", "--initial-cluster-token"];
-    assert!(code == Some(1) && remedies.iter().all(|remedy| log.contains(remedy)), "{log}");
+    let line = cluster.wait_for_log(0, "has a second cluster");
+    let remedies = ["move the directory aside", "stop the other members", "--initial-cluster-token"];
+    assert!(remedies.iter().all(|remedy| line.contains(remedy)), "{line}");
 
-    cluster.kill(1);
+    cluster.kill(0);
     start_in_order(&mut cluster, 0);
-    assert_eq!(cluster.wait_for_exit(0).0, Some(1), "a supervisor's restart serves nothing");
-    cluster.spawn(0, &cluster.initial(&[0]), &["--force-new-cluster"]);
+    assert_waits(&cluster, 0, "has a second cluster");
+    cluster.kill(1);
     assert!(has(&cluster, 0, "new"));
 
     cluster.destroy(0);
@@ -207,10 +208,9 @@ fn a_founder_stops_for_former_peers_with_other_ids() {
     start_in_order(&mut cluster, 0);
     assert!(!has(&cluster, 0, "old"));
     cluster.restart(1);
-    let (code, log) = cluster.wait_for_exit(0);
-    assert!(code == Some(1) && log.contains("has a second cluster"), "{log}");
+    cluster.wait_for_log(0, "has a second cluster");
 
-    fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
+    cluster.destroy(0);
     start_in_order(&mut cluster, 0);
     assert!(has(&cluster, 0, "old"));
 

@@ -11,8 +11,10 @@
 //! rely only on what they learn from responses.
 
 use ringd_storage::ids::{Generation, MemberId};
-use ringd_storage::log::rejoin_notes::{Generations, Loss};
+use ringd_storage::log::rejoin_notes::Generations;
 use ringd_storage::mutation::RejoinMutation;
+
+use super::history_id::HistoryClaim;
 
 /// Maximum number of generations that a member passes on, which is above any cluster size.
 pub const GENERATIONS_MAX: usize = 64;
@@ -30,13 +32,17 @@ pub struct ProcessInfo {
     pub is_rejoining: bool,
     /// The generations that the sender knows, including its own. That of the receiver is durable.
     pub generations: Generations,
+    /// `None` below format level 8.
+    pub history: Option<HistoryClaim>,
 }
 
 /// The reason why two processes of a cluster must have no stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// This member must stop using its log.
-    Unusable(Loss),
+    /// See [`super::history_id`].
+    OtherHistory,
+    /// The other member knows a later log of this one, or this one has taken itself for a new member.
+    IsOutdated,
     PeerIsOutdated,
     /// The other member reaches another process at this member's peer URL.
     IsCopy,
@@ -49,6 +55,14 @@ impl ProcessInfo {
     #[must_use]
     pub fn generation(&self, member: MemberId) -> Generation {
         self.generations.get(&member).copied().unwrap_or_default()
+    }
+
+    /// Adds a generation that the sender has passed on during a stream.
+    pub fn note_generation(&mut self, member: MemberId, generation: Generation) {
+        let has_room = self.generations.len() < GENERATIONS_MAX || self.generations.contains_key(&member);
+        if has_room && generation > self.generation(member) {
+            self.generations.insert(member, generation);
+        }
     }
 
     /// Compares this description of member `own` with that of `peer`. `newest` is the latest known generation of `peer`.
@@ -71,7 +85,7 @@ impl ProcessInfo {
         } else if is_copy(theirs, self) {
             Some(Objection::PeerIsCopy)
         } else if is_outdated(own, self, theirs.generation(own)) {
-            Some(Objection::Unusable(Loss::Outdated))
+            Some(Objection::IsOutdated)
         } else if is_outdated(peer, theirs, newest) {
             Some(Objection::PeerIsOutdated)
         } else {

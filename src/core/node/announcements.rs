@@ -1,8 +1,10 @@
 //! The proposals with which a member announces itself. It makes none whose content the cluster knows already, so a restart
 //! without changes adds no entry.
 
+use ringd_storage::mix::splitmix;
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::command::Command;
+use ringd_storage::payload::history_id::NewHistoryId;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::Change;
 
@@ -21,6 +23,8 @@ pub(super) struct Announcements {
     cluster_version: Option<OwnProposal>,
     format_level: Option<OwnProposal>,
     alignment: Option<OwnProposal>,
+    /// The branch of the history ID that `--force-new-cluster` has left.
+    pub(super) left_branch: Option<u64>,
     /// An entry without effect. A member that may have lost entries has all acknowledged entries again when this one is applied.
     presence: Option<OwnProposal>,
 }
@@ -37,15 +41,9 @@ impl Announcements {
             return self.propose_in_trial(shared, start);
         }
 
-        // The format level comes first, so that it has been raised when this member starts to serve clients.
-        if !shared.is_pending(self.format_level)
-            && let Some(level) = shared.format_levels.level_to_record(&shared.machine, &shared.replica)
-        {
-            if level < FormatLevel::LEVEL_6 || !shared.machine.awaits_alignment() {
-                self.format_level = Some(shared.propose(Command::raise_format_level(level)));
-            } else if !shared.is_pending(self.alignment) {
-                self.alignment = propose_alignment(shared);
-            }
+        // These come first, so that they are applied when this member starts to serve clients.
+        if !shared.is_pending(self.format_level) {
+            self.propose_format_level(shared);
         }
 
         let Some(own) = own_record(shared) else { return };
@@ -70,6 +68,27 @@ impl Announcements {
             && !shared.is_pending(self.cluster_version)
         {
             self.cluster_version = Some(shared.propose(Command::ClusterVersion(version)));
+        }
+    }
+
+    /// Proposes a history ID or an alignment if one is missing. Both raise the format level, too.
+    fn propose_format_level(&mut self, shared: &mut Shared) {
+        let level = shared.format_levels.level_to_record(&shared.machine, &shared.replica);
+        let branch = shared.history_id(&shared.machine.members).map(|id| id.branch);
+        let needs_history_id = (branch.is_none() || branch == self.left_branch)
+            && shared.replica.is_leader()
+            && level.unwrap_or(shared.machine.format_level) >= FormatLevel::LEVEL_8;
+
+        if level >= Some(FormatLevel::LEVEL_6) && shared.machine.awaits_alignment() {
+            if !shared.is_pending(self.alignment) {
+                self.alignment = propose_alignment(shared);
+            }
+        } else if needs_history_id {
+            let number = splitmix(shared.config.seed ^ shared.config.id.get(), shared.replica.term().get());
+            let new = NewHistoryId { cluster: shared.config.cluster, number, replaces: self.left_branch };
+            self.format_level = Some(shared.propose(Command::HistoryId(new)));
+        } else if let Some(level) = level {
+            self.format_level = Some(shared.propose(Command::raise_format_level(level)));
         }
     }
 

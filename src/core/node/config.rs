@@ -75,7 +75,11 @@ pub struct NodeStart {
 
 /// Whether a node has to know an entry before it applies the entry.
 fn is_needed_at_start(entry: EntryRef<'_>) -> bool {
-    affects_members(entry) || matches!(Proposal::decode(entry.data), Ok(Proposal { command: Command::Takeover, .. }))
+    affects_members(entry)
+        || matches!(
+            Proposal::decode(entry.data),
+            Ok(Proposal { command: Command::Takeover | Command::HistoryId(_), .. })
+        )
 }
 
 impl NodeStart {

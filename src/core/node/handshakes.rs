@@ -4,15 +4,20 @@
 //! Invariants:
 //! 1. There is no stream with a log of an earlier generation than the known one, except to learn of a removal.
 //! 2. A member is told its own generation only when that is durable here.
+//! 3. Nothing is learned from a member with another history, except a removal by `--force-new-cluster`.
 
 use ringd_storage::ids::{Generation, MemberId};
-use ringd_storage::log::rejoin_notes::{Generations, Loss, RejoinNotes};
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::rejoin_notes::{Generations, RejoinNotes};
 use ringd_storage::mutation::RejoinMutation;
+use ringd_storage::payload::FormatLevel;
 
 use super::Node;
+use crate::cluster::history_id::{HistoryClaim, Relation};
+use crate::cluster::logged_members::LoggedMembers;
 use crate::cluster::membership::BOOTSTRAP_TERM;
 use crate::cluster::process_info::{GENERATIONS_MAX, Objection, ProcessInfo};
-use crate::cluster::rejoin::{Call, has_its_data};
+use crate::cluster::start::{Call, Log, has_its_data};
 use crate::event::Standing;
 use crate::input::Input;
 use crate::raft::replica::Replica;
@@ -24,7 +29,7 @@ pub(super) struct Handshakes {
     stored: Generations,
     /// `--ringd-rejoin`
     may_rejoin: bool,
-    /// Whether this process has founded an empty cluster.
+    /// Whether the settings alone have led to this cluster, without a step of the operator.
     has_founded: bool,
 }
 
@@ -68,9 +73,14 @@ impl Node {
         }
     }
 
-    /// Reports that this process has founded an empty cluster.
+    /// Reports that the settings alone have led to this cluster: a start has founded it, or has restored it.
     pub const fn set_founded(&mut self) {
         self.handshakes.has_founded = true;
+    }
+
+    /// Reports that `--force-new-cluster` has removed the other members. Must precede the first input.
+    pub fn set_forced(&mut self) {
+        self.announcements.left_branch = self.shared.history_id(self.known_members()).map(|id| id.branch);
     }
 
     /// Whether this member has lost its log, and hasn't caught up yet.
@@ -108,16 +118,45 @@ impl Node {
             founding_id: None,
             is_rejoining: self.is_rejoining(),
             generations,
+            history: (self.shared.config.format_level >= FormatLevel::LEVEL_8).then(|| self.history_claim()),
+        }
+    }
+
+    #[must_use]
+    pub fn history_claim(&self) -> HistoryClaim {
+        self.start.history_claim(&self.shared)
+    }
+
+    /// Compares the history of this member with that of a peer. The result changes when this member gets its history ID, so the caller
+    /// has to repeat the comparison for as long as a stream lasts.
+    #[must_use]
+    pub fn relation(&self, theirs: &PeerHandshake) -> Relation {
+        let own = self.history_claim();
+        match theirs.info.as_ref().and_then(|info| info.history) {
+            _ if RejoinMutation::AcceptOtherHistory.is_on() => Relation::Same,
+            Some(claim) => own.relation(claim),
+            // No log of an older version has reached an entry with a history ID.
+            None if own.has_id() && theirs.standing.format_level < Some(FormatLevel::LEVEL_8) => Relation::Unrelated,
+            None => Relation::Same,
         }
     }
 
     /// The part of another member's generations that is news, for [`Input::Generations`].
+    ///
+    /// Until this member has a history ID, it can't tell whether a peer with an ID belongs to an earlier cluster. The caller has to ask
+    /// again then, so that this member never passes on the generations of such a cluster.
     #[must_use]
-    pub fn new_generations(&self, theirs: Generations) -> Generations {
+    pub fn new_generations(&self, theirs: &PeerHandshake) -> Generations {
+        let Some(info) = theirs.info.as_ref().filter(|_| self.relation(theirs) == Relation::Same) else {
+            return Generations::new();
+        };
+        let is_unverified = !self.history_claim().has_id() && info.history.is_some_and(HistoryClaim::has_id);
+
         let known = &self.handshakes.known;
         let has_room = |member| known.len() < GENERATIONS_MAX || self.known_members().get(member).is_some();
-        let mut new = later(theirs, known);
-        new.retain(|member, _| *member != self.shared.config.id && has_room(*member));
+        let is_believed = |member| member == theirs.member || !is_unverified;
+        let mut new = later(info.generations.clone(), known);
+        new.retain(|member, _| *member != self.shared.config.id && has_room(*member) && is_believed(*member));
         new
     }
 
@@ -130,19 +169,24 @@ impl Node {
     /// Returns the input that reports a handshake. See [`ProcessInfo::reached`].
     ///
     /// # Errors
-    /// The two processes must have no stream. After [`Objection::Unusable`] for a response, this process must end.
+    /// The two processes must have no stream. After [`Objection::IsOutdated`] for a response, this process must end.
     pub fn admit(&self, handshake: PeerHandshake, reached: Option<u64>) -> Result<Input<'static>, Objection> {
+        let (own, relation) = (self.shared.config.id, self.relation(&handshake));
         let PeerHandshake { member, standing, info, is_response } = handshake;
-        let own = self.shared.config.id;
+
+        // A removed member has to learn of its removal, whichever log it has.
+        let is_removal = is_response && standing.removed_you;
+        if relation == Relation::Unrelated || relation == Relation::Branched && !is_removal {
+            return Err(Objection::OtherHistory);
+        }
 
         let compare =
             |theirs| self.process_info(member, reached).objection(own, member, theirs, self.generation(member));
-        // A removed member has to learn of its removal, whichever log it has.
-        if let Some(objection) = info.as_ref().filter(|_| !(is_response && standing.removed_you)).and_then(compare) {
+        if let Some(objection) = info.as_ref().filter(|_| !is_removal).and_then(compare) {
             return Err(objection);
         }
         if standing.knows_you && self.has_begun_as_new() {
-            return Err(Objection::Unusable(Loss::Missing));
+            return Err(Objection::IsOutdated);
         }
 
         debug_assert!(
@@ -160,29 +204,45 @@ impl Node {
     }
 
     /// Whether this member has taken itself for a new one, and hasn't heard from a leader since. It can't have published its name.
-    fn has_begun_as_new(&self) -> bool {
+    #[must_use]
+    pub fn has_begun_as_new(&self) -> bool {
         self.follows_rejoin_rule()
             && self.start.may_lack_entries()
             && !self.start.is_rejoining()
             && self.term() <= BOOTSTRAP_TERM
     }
 
-    /// Whether a call shows that this member has founded its cluster a second time. The only voter knows all members that its
-    /// cluster has had, unless `--force-new-cluster` has removed some.
+    /// Whether a call may come from the cluster that this member had before it lost its disk. [`crate::cluster::start`] decides.
     ///
-    /// A caller with another cluster ID only stops the founding process. Any other cluster may be a deliberate restore.
+    /// Beside a caller with another cluster ID, this cluster may be a deliberate `snapshot restore`.
     #[must_use]
-    pub fn is_former_peer(&self, call: &Call) -> bool {
-        let (config, members) = (&self.shared.config, self.known_members());
-        let has_same_settings = self.handshakes.has_founded && call.info.founding_id == Some(config.id);
-        self.follows_rejoin_rule()
-            && (call.to.cluster == config.cluster || has_same_settings)
-            && call.standing.knows_you
-            && members.get(call.from).is_none()
-            && members.removed().next().is_none()
+    pub fn may_be_former_peer(&self, call: &Call) -> bool {
+        let is_same_cluster = call.to.cluster == self.shared.config.cluster;
+        let has_founded_alone = (is_same_cluster || self.handshakes.has_founded)
+            && self.known_members().get(call.from).is_none()
             && self.is_leader()
             && self.shared.is_only_voter()
-            && !self.shared.replica.change_is_pending()
+            && !self.shared.replica.change_is_pending();
+
+        self.follows_rejoin_rule()
+            && call.standing.knows_you
+            && (has_founded_alone || !is_same_cluster && self.has_begun_as_new())
+    }
+
+    /// The log as the next start would see it after a dispute. A running member restarts only if that start wouldn't resume.
+    #[must_use]
+    pub fn disputed_log(&self) -> Log {
+        let config = &self.shared.config;
+        let logged =
+            LoggedMembers { members: self.known_members().clone(), voters: self.known_voters().into_iter().collect() };
+        Log {
+            generation: self.generation(config.id),
+            had_election: self.term() > BOOTSTRAP_TERM,
+            may_lack_entries: self.start.may_lack_entries(),
+            is_rejoining: self.is_rejoining(),
+            is_disputed: true,
+            ..Log::complete(Identity { cluster: config.cluster, member: config.id }, logged)
+        }
     }
 
     /// Whether this member was removed before its start, and may continue as a new member with its peer URL.
@@ -191,7 +251,8 @@ impl Node {
         self.follows_rejoin_rule() && !self.start.is_published()
     }
 
-    fn follows_rejoin_rule(&self) -> bool {
+    #[must_use]
+    pub fn follows_rejoin_rule(&self) -> bool {
         self.handshakes.may_rejoin && !self.is_in_trial()
     }
 }

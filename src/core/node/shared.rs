@@ -3,9 +3,11 @@
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::history_id::HistoryId;
 
 use super::NodeConfig;
 use crate::cluster::format_levels::FormatLevels;
+use crate::cluster::membership::Membership;
 use crate::etcd::encode::has_request;
 use crate::outcome::ProposalFailure;
 use crate::raft::replica::Replica;
@@ -111,6 +113,11 @@ impl Shared {
     pub(super) fn propose_at(&mut self, command: Command<'_>, at: UnixNanos) -> OwnProposal {
         self.machine.proposals.enqueue(None, command, at, self.tick);
         OwnProposal { term: self.replica.term(), tick: self.tick }
+    }
+
+    /// The history ID in `members`, unless it is that of a cluster from which this one was restored.
+    pub(super) fn history_id(&self, members: &Membership) -> Option<HistoryId> {
+        members.history_id.filter(|id| id.cluster == self.config.cluster)
     }
 
     /// Whether a proposal may still be applied.

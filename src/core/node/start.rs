@@ -8,12 +8,16 @@
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation, RejoinMutation};
+use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::history_id::{HistoryId, NewHistoryId};
 
 use super::shared::Shared;
+use crate::cluster::history_id::HistoryClaim;
 use crate::cluster::logged_members::{LoggedMembers, announced_member};
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::effects::{Effects, Notice};
 use crate::event::{ClientToken, Standing};
+use crate::raft::entries::{Entry, EntryType};
 use crate::raft::reads::Reads;
 use crate::raft::replica::{Replica, VoteFloor};
 use crate::raft::vote_guard::{VoteGuard, VoteRestriction};
@@ -47,6 +51,7 @@ impl Replay {
         let logged = LoggedMembers { members: members.clone(), voters: replica.voters().collect() };
         let mut replay = Self { committed: replica.committed(), logged };
 
+        let history_ids: Vec<_> = replica.recovered_entries().filter_map(proposed_history_id).collect();
         for entry in replica.take_member_entries() {
             if entry.index > replay.committed.get() && !replay.logged.is_only_voter(own) {
                 break;
@@ -55,8 +60,19 @@ impl Replay {
             replay.logged.follow(&entry);
         }
 
+        for (index, new) in history_ids.into_iter().filter(|(index, _)| *index <= replay.committed) {
+            replay.logged.members.apply_history_id(new, index);
+        }
+
         replica.commit_to(replay.committed);
         replay
+    }
+}
+
+fn proposed_history_id(entry: &Entry) -> Option<(RaftIndex, NewHistoryId)> {
+    match (entry.get_entry_type(), Proposal::decode(&entry.data).ok()?.command) {
+        (EntryType::EntryNormal, Command::HistoryId(new)) => Some((RaftIndex::new(entry.index), new)),
+        _ => None,
     }
 }
 
@@ -106,6 +122,14 @@ impl Start {
     /// See [`Node::known_members`](super::Node::known_members).
     pub(super) fn known_members<'a>(&'a self, shared: &'a Shared) -> &'a Membership {
         self.logged(shared).map_or(&shared.machine.members, |logged| &logged.members)
+    }
+
+    pub(super) fn history_claim(&self, shared: &Shared) -> HistoryClaim {
+        let Some(HistoryId { root, index, branch, .. }) = shared.history_id(self.known_members(shared)) else {
+            let replayed = self.replay.as_ref().map(|replay| replay.committed).unwrap_or_default();
+            return HistoryClaim::NoneUntil(shared.machine.applied.max(replayed));
+        };
+        HistoryClaim::Id { root, index, branch: Some(branch).filter(|_| !self.may_lack_entries()) }
     }
 
     pub(super) fn has_run(&self, shared: &Shared, id: MemberId) -> bool {

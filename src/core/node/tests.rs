@@ -30,6 +30,7 @@ use ringd_storage::log::record::{Entry, Record};
 
 mod admission;
 mod failover;
+mod history_id;
 mod leadership;
 mod members;
 mod messages;

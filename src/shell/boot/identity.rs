@@ -2,9 +2,11 @@
 //!
 //! The IDs are derived from the settings as in etcd, so members with the same settings agree on them.
 
+use std::cell::Cell;
+use std::io;
 use std::time::Duration;
 
-use ringd_storage::ids::{ClusterId, Generation, RaftIndex};
+use ringd_storage::ids::{ClusterId, RaftIndex};
 use ringd_storage::log::format::Identity;
 use ringd_storage::payload::FormatLevel;
 
@@ -15,28 +17,9 @@ use crate::config::url::Url;
 use crate::core::cluster::membership::{self, BOOTSTRAP_TERM, Member};
 use crate::core::cluster::process_info::ProcessInfo;
 use crate::shell::net::tls::files::TlsContext;
-use crate::shell::net::{http_client, transfer};
+use crate::shell::net::{dial, http_client, transfer};
 use crate::wire::peer_handshake::parse_response;
 use crate::wire::peer_headers::{StartHeaders, parse_index, parse_process_info};
-
-/// How a member without data starts.
-#[derive(Debug)]
-pub struct FirstStart {
-    pub identity: Identity,
-    /// All known members of the cluster.
-    pub members: Vec<Member>,
-    /// Whether the log begins with these members. A member that joins a cluster receives its log from the leader.
-    pub founds: bool,
-    /// Whether this member may have had a log with acknowledged entries or votes, which is lost.
-    pub may_have_forgotten: bool,
-    pub generation: Generation,
-    /// Whether the new log replaces one with which this member has run.
-    pub is_rejoin: bool,
-    /// Whether the old files may be the only copy of some writes.
-    pub keeps_files: bool,
-    /// Set if this member joins a cluster that runs etcd.
-    pub etcd: Option<EtcdCluster>,
-}
 
 /// The answer of another member.
 #[derive(Clone)]
@@ -100,17 +83,42 @@ pub async fn ask_format_level(tls: &TlsContext, url: &Url, limit: Duration) -> R
     }
 }
 
+/// The reason why there is no usable answer.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct AskError {
+    pub why: String,
+    /// Whether a process has accepted the connection, and has not answered in time.
+    pub is_silent: bool,
+}
+
+impl From<String> for AskError {
+    fn from(why: String) -> Self {
+        Self { why, is_silent: false }
+    }
+}
+
 /// Asks a member about its cluster.
 ///
 /// # Errors
-/// The reason why there is no usable answer.
-pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, String> {
-    let response = transfer::limited(limit, http_client::get(tls, url, "/members")).await;
-    let http_client::HttpResponse { raw_head, body, .. } = response.map_err(|error| error.to_string())?;
-    let head = parse_response(&raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
+/// There is no usable answer.
+pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, AskError> {
+    let is_connected = Cell::new(false);
+    let exchange = async {
+        let mut stream = dial::reach(tls, url).await?;
+        is_connected.set(true);
+        http_client::get_on(&mut stream, url, "/members").await
+    };
+    let failure = |error: io::Error| AskError {
+        why: error.to_string(),
+        is_silent: is_connected.get() && error.kind() == io::ErrorKind::TimedOut,
+    };
+    let http_client::HttpResponse { raw_head, body, .. } = transfer::limited(limit, exchange).await.map_err(failure)?;
+
+    let head = parse_response(&raw_head).ok().flatten().ok_or_else(|| "its answer is not HTTP".to_owned())?;
     let (has_log, cluster) = match (head.status, head.cluster) {
         (status @ (200 | 503), Some(cluster)) => (status == 200, cluster),
-        (status, _) => return Err(format!("it answered with status {status}")),
+        (status, _) => return Err(format!("it answered with status {status}").into()),
     };
     Ok(ClusterFacts {
         cluster,

@@ -4,32 +4,33 @@
 //! | module | content |
 //! |---|---|
 //! | `open`, `load` | the data directory and its recovery |
-//! | `bootstrap`, `discovery`, `peer_urls` | the first start, and which peer URLs are equal |
-//! | `rejoin`, `unusable` | the start without a usable log. A running member marks its log and restarts, so only the start repairs |
+//! | `start`, `step`, `explain` | the loop around the core's decision, the step that follows, and the messages |
+//! | `disk`, `survey`, `rounds` | the inputs of that decision. A running member restarts, so only the start repairs |
+//! | `discovery`, `peer_urls` | finding the founders, and which peer URLs are equal |
 //! | `restore`, `archived_log` | `--ringd-restore-from` |
 //! | `etcd` | the start on etcd's files |
 
 mod archive_choice;
 mod archived_log;
-pub mod bootstrap;
 pub mod check;
 pub(crate) mod directory;
 pub(crate) mod discovery;
 mod discovery_v3;
+mod disk;
 pub mod etcd;
+mod explain;
 pub mod identity;
 pub mod load;
 pub mod open;
 pub(crate) mod other_process;
 mod peer_urls;
-pub(crate) mod rejoin;
-mod restart;
 mod restore;
 pub(crate) mod role;
-mod rounds;
+pub(crate) mod rounds;
 pub(crate) mod srv;
-mod survey;
-mod unusable;
+mod start;
+mod step;
+pub(crate) mod survey;
 
 use std::io;
 

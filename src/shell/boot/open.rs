@@ -6,30 +6,28 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringd_storage::dir::datadir::{DataDir, examine};
+use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::trial_files::TrialFiles;
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::log::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
-use ringd_storage::log::recover::{Recovered, TORN_END, clear_tail_cut, holds_wal};
-use ringd_storage::log::rejoin_notes::{Loss, RejoinNotes, mark_usable};
+use ringd_storage::log::format::{Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
+use ringd_storage::log::recover::{Recovered, TORN_END};
+use ringd_storage::log::rejoin_notes::RejoinNotes;
 use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 use super::StartError;
-use super::bootstrap::{self, Restoring};
 use super::load::{self, LoadProgress, LoadedSnapshot};
-use super::unusable::{self, Unusable};
-use super::{etcd, identity, rejoin, restart, restore};
+use super::{disk, etcd, start, step};
+use crate::config::REQUEST_BYTES_MAX;
 use crate::config::comparison::ComparisonSettings;
 use crate::config::name::flag;
 use crate::config::server::Config;
 use crate::config::url::Url;
 use crate::config::v3::TokenSettings;
-use crate::config::{ClusterState, REQUEST_BYTES_MAX};
-use crate::core::cluster::logged_members::LoggedMembers;
 use crate::core::cluster::membership::Member;
+use crate::core::cluster::start::{Decision, Disk};
 use crate::core::disk::disk_budget::{DiskBudget, reserve_bytes};
 use crate::core::disk::ledger::Ledger;
 use crate::core::disk::snapshot_files::{PlacementPolicy, SnapshotFiles};
@@ -42,7 +40,6 @@ use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::net::callers::Callers;
 use crate::shell::net::tls::files::TlsContext;
 use crate::wire::peer_frame::FRAME_BYTES_MAX;
-use crate::wire::peer_headers::StartHeaders;
 
 /// Request timeout, to which two election timeouts are added, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,14 +73,7 @@ pub struct Opened {
 }
 
 /// The result of [`load::recover`].
-type Loaded = (Recovered<FsMedium>, State, LoadedSnapshot);
-
-/// The content of a data directory.
-enum Found {
-    Log(Box<Loaded>),
-    /// `None` if the directory is empty.
-    NoLog(Option<Unusable>),
-}
+pub(super) type Loaded = (Recovered<FsMedium>, State, LoadedSnapshot);
 
 /// The directory with ringd's files, and the limits that follow from its disks and from the memory.
 pub struct Resources {
@@ -104,7 +94,7 @@ impl Resources {
         if etcd::owns_directory(config) {
             return Ok(None);
         }
-        unusable::examine(config)?;
+        disk::examine(config)?;
         Self::new(config, DataDir::open_examined(&config.data_dir, config.wal_dir.as_deref())?).map(Some)
     }
 
@@ -141,30 +131,6 @@ impl Resources {
         load::recover(self.directory.wal().clone(), self.directory.snap(), log_options, loading, on_progress).await
     }
 
-    /// Recovers the log, if there is a usable one. `marked` is set if an earlier process has found it unusable.
-    async fn find_data(
-        &self,
-        config: &Config,
-        marked: Option<Loss>,
-        on_progress: impl Fn(LoadProgress),
-    ) -> Result<Found, StartError> {
-        let has_log = holds_wal(self.directory.wal())?;
-        if let Some(loss) = marked.filter(|_| !(config.force_new_cluster && has_log)) {
-            return Ok(Found::NoLog(Some(Unusable::marked(config, &self.directory, loss).await?)));
-        }
-
-        let found = match has_log {
-            true => self.recover(on_progress).await.map(|loaded| Found::Log(Box::new(loaded))),
-            false => examine(&config.data_dir, config.wal_dir.as_deref())
-                .map(|()| Found::NoLog(None))
-                .map_err(StartError::from),
-        };
-        match found {
-            Err(error) => Ok(Found::NoLog(Some(Unusable::after(config, &self.directory, error).await?))),
-            found => found,
-        }
-    }
-
     /// Creates the node. `is_restored` is set at the first start after `snapshot restore`.
     pub(super) fn into_opened(
         self,
@@ -178,6 +144,10 @@ impl Resources {
             PlacementPolicy { memory_max: self.memory.size.capacity().values, value_bytes_min: LONG_VALUE_BYTES };
         let mut node = build_node(config, &recovered, state, is_restored, &self).map_err(StartError::Config)?;
         node.set_rejoin_notes(RejoinNotes::read(self.directory.wal())?, config.rejoin);
+        if config.force_new_cluster {
+            node.set_forced();
+        }
+
         Ok(Opened {
             node,
             files: SnapshotFiles::new(self.directory.snap().clone(), placement, values.as_ref()),
@@ -205,52 +175,31 @@ pub(crate) async fn open_node(
     resources: Option<Resources>,
 ) -> Result<Opened, StartError> {
     let Some(resources) = resources else { return etcd::start::open_node(config, tls, None, on_progress).await };
-    let (directory, options, too_small) = (&resources.directory, resources.wal_options, resources.too_small(config));
-    let wal_dir = directory.wal().clone();
+    let plan = start::decide(config, &resources, (tls, callers), &on_progress).await?;
 
-    let notes = RejoinNotes::read(&wal_dir)?;
-    if notes.unusable == Some(Loss::Removed) {
-        // A false report must not outlast this start. The members repeat a true one.
-        mark_usable(&wal_dir)?;
+    let joined = if let Decision::Join(own) | Decision::Rejoin(own, _) = plan.decision { Some(own) } else { None };
+    if let Some((own, facts)) =
+        joined.map(|own| (own, plan.survey.list_for(own))).filter(|(_, facts)| facts.etcd.is_some())
+    {
+        drop(resources);
+        return etcd::start::open_node(config, tls, Some((own, facts.clone())), on_progress).await;
     }
-    let found = resources.find_data(config, notes.unusable, &on_progress).await?;
 
-    let (restoring, mode) = match restore::open_file(config, directory).await {
-        Ok(restoring) => {
-            let archive_end = restoring.as_ref().and_then(restore::Restore::archive_end);
-            (restoring, archive_end.map_or(Restoring::Together, Restoring::Archive))
-        }
-        Err(error) if matches!(found, Found::Log(_)) => return Err(error),
-        Err(error) => (None, Restoring::Failed(error.to_string())),
-    };
-    let config = restoring.as_ref().map_or(config, |restoring| &restoring.config);
+    let log = if let Disk::Log(log) = &plan.found.disk { Some(log) } else { None };
+    let own_record = log.filter(|log| log.has_snapshot).and_then(|log| log.logged.members.get(log.own.member));
+    let is_restored = joined.is_none() && own_record.is_some_and(|own| own.name.is_empty());
+    let has_joined = joined.is_some() || plan.decision == Decision::Resume && log.is_some_and(|log| log.is_rejoining);
+    let has_founded = matches!(plan.decision, Decision::Found { .. })
+        || config.restore_from.is_some()
+        || log.is_some_and(|log| log.is_disputed);
+    if let Some(log) = log {
+        // Only a warning, because a member can still serve its existing data from a disk that is too small.
+        resources.too_small(config).iter().for_each(|why| tracing::warn!("{why}"));
+        start::warn_of_copy(config, log);
+    }
 
-    let founding = identity::founding_identity(config);
-    let (mut initial_members, mut founds) = (Vec::new(), notes.is_rejoining.then_some(false));
-    let (mut recovered, mut state, mut values) = match found {
-        Found::Log(loaded) => {
-            // Only a warning, because a member can still serve its existing data from a disk that is too small.
-            too_small.iter().for_each(|why| tracing::warn!("{why}"));
-            *loaded
-        }
-        Found::NoLog(files) => {
-            if let Some(why) = too_small.filter(|_| files.is_none()) {
-                return Err(StartError::Config(why));
-            }
-            let loss = files.as_ref().map(|files| files.loss);
-            let first_start = rejoin::decide(config, (tls, callers), files, notes.repaired_at, mode).await?;
-            if first_start.etcd.is_some() {
-                drop(resources);
-                return etcd::start::open_node(config, tls, Some(first_start), on_progress).await;
-            }
-
-            let first = WalOptions { segment_bytes: FIRST_SEGMENT_BYTES.min(options.segment_bytes), ..options };
-            rejoin::create_log(directory, &first_start, loss, first)?;
-            (initial_members, founds) = (first_start.members, Some(first_start.founds));
-            resources.recover(&on_progress).await?
-        }
-    };
-
+    let (loaded, initial_members) = step::perform(config, &resources, plan, on_progress).await?;
+    let recovered = &loaded.0;
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
     }
@@ -264,61 +213,15 @@ pub(crate) async fn open_node(
     }
 
     let tail_cut_reason = match recovered.must_catch_up {
-        true => std::fs::read_to_string(directory.wal().path().join(TAIL_CUT_NAME))?.trim().to_owned(),
+        true => resources.directory.wal().read_text(TAIL_CUT_NAME)?.trim().to_owned(),
         false => String::new(),
     };
 
-    let mut is_restored = false;
-    if recovered.entries.is_empty() && recovered.snapshot.is_none() {
-        // The log is new, or no entry was written before the last stop. Only a member that bootstraps a cluster writes
-        // the first entries, and after a restart only if it has stored no term or vote. A member that joins a cluster
-        // begins with an empty log and receives all entries from the leader.
-        let is_own = |founding: Identity| {
-            // The only member of a cluster has chosen a random cluster ID.
-            let is_alone = bootstrap::is_only_member(config) && !recovered.must_catch_up;
-            founding == recovered.identity || is_alone && founding.member == recovered.identity.member
-        };
-
-        let was_founding = || {
-            config.initial_cluster_state != ClusterState::Existing
-                && founding.is_some_and(is_own)
-                && recovered.hard_state == HardState::default()
-        };
-        match (founds.unwrap_or_else(was_founding), &restoring) {
-            (true, None) => bootstrap::write_first_log(&identity::initial_members(config), &mut recovered)?,
-            (true, Some(restoring)) => {
-                restoring.begin(directory.snap(), &mut recovered).await?;
-                drop(recovered);
-                (recovered, state, values) = resources.recover(on_progress).await?;
-            }
-            (false, _) => {}
-        }
-    } else {
-        let voters = recovered.snapshot.as_ref().map_or(&[][..], |(meta, _)| &meta.voters);
-        let logged = LoggedMembers::at_end_of_log(&state.members, voters, &recovered.entries);
-        let is_unstarted = logged.members.get(recovered.identity.member).is_some_and(|own| own.name.is_empty());
-        is_restored = is_unstarted && recovered.snapshot.is_some();
-
-        // An incomplete log may end at a time when this member was alone.
-        if !recovered.must_catch_up {
-            let announce = |cluster| callers.answer.set(Some((cluster, StartHeaders::default())));
-            restart::check_copy(config, tls, recovered.identity, &logged, announce).await?;
-        }
-        if config.force_new_cluster {
-            restart::check_forced_start(config, tls, recovered.identity, &logged).await?;
-            bootstrap::force_new_cluster(&mut recovered)?;
-            // No member is left that could send lost entries.
-            clear_tail_cut(&wal_dir)?;
-            mark_usable(&wal_dir)?;
-            recovered.must_catch_up = false;
-        }
-    }
-
-    let mut opened = resources.into_opened(config, (recovered, state, values), is_restored)?;
-    if founds == Some(true) && restoring.is_none() {
+    let mut opened = resources.into_opened(config, loaded, is_restored)?;
+    if has_founded {
         opened.node.set_founded();
     }
-    Ok(Opened { initial_members, has_joined: founds == Some(false), tail_cut_reason, ..opened })
+    Ok(Opened { initial_members, has_joined, tail_cut_reason, ..opened })
 }
 
 /// The value of `--initial-advertise-peer-urls`, if it is set. The default is a local address, which other members can't
@@ -360,7 +263,7 @@ fn build_node(
         learners_max: config.learners_max,
         cluster_version: cluster_version(&config.etcd_version),
         format_level: FormatLevel::CURRENT,
-        seed: now.get(),
+        seed: random_u64().map_err(|error| error.to_string())?,
     };
     let mut node = Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))?;
 

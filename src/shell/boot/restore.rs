@@ -23,7 +23,8 @@ use super::archived_log::ArchivedLog;
 use super::{StartError, archive_choice, identity};
 use crate::config::ClusterState;
 use crate::config::server::Config;
-use crate::core::raft::replica::LogPosition;
+use crate::core::cluster::membership::Member;
+use crate::core::cluster::start::{Backup, Decision};
 use crate::shell::host::clock;
 
 /// An open file or archive that is to be restored.
@@ -54,15 +55,15 @@ pub fn problem(path: &Path, config: &Config) -> Option<StartError> {
     Source::open(path, config.archive_dir.as_deref()).err().map(StartError::Restore)
 }
 
-/// Opens the file or the archive, if one is configured and this member has no data yet.
-///
-/// # Errors
-/// [`StartError::Restore`] if it is invalid, and [`StartError::Config`] if a member with a file is to join a cluster.
-pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Restore>, StartError> {
-    let Some(path) = config.restore_from.clone() else { return Ok(None) };
-    if directory.has_owner() {
-        tracing::info!("ignoring --ringd-restore-from, because this member already has data");
-        return Ok(None);
+/// Opens the file or the archive, if one is configured and `may_be_new`. The error is a message, which only matters if no cluster exists.
+pub async fn open(config: &Config, may_be_new: bool) -> Option<Result<Restore, String>> {
+    let path = config.restore_from.clone()?;
+    if !may_be_new {
+        tracing::info!(
+            "ignoring --ringd-restore-from, because this member already has data. For a restore, stop all members, and move \
+             their data directories aside"
+        );
+        return None;
     }
     if config.initial_cluster_state == ClusterState::Existing {
         let text = "--ringd-restore-from only works for a new cluster, but --initial-cluster-state is existing: a member \
@@ -70,31 +71,63 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Re
         // A member that was added to the lost cluster has this state among its usual flags.
         if path.is_dir() {
             tracing::warn!("{text}");
-            return Ok(None);
+            return None;
         }
-        return Err(StartError::Config(text.to_owned()));
+        return Some(Err(text.to_owned()));
     }
 
-    tracing::info!("reading {}", path.display());
+    tracing::info!("reading {}, which is restored unless the cluster exists", path.display());
     let own_archive = config.archive_dir.clone();
-    let read = move || Source::open(&path, own_archive.as_deref());
-    let source = glommio::executor().spawn_blocking(read).await.map_err(StartError::Restore)?;
-    directory.mark_incomplete()?;
+    let source = match glommio::executor().spawn_blocking(move || Source::open(&path, own_archive.as_deref())).await {
+        Ok(source) => source,
+        Err(why) => return Some(Err(StartError::Restore(why).to_string())),
+    };
+    if let Source::Archive(log) = &source {
+        tracing::info!("the archive ends at raft index {}", log.end.index);
+    }
 
     let initial_cluster_token = source.token(&config.initial_cluster_token);
-    let restore = Restore { config: Config { initial_cluster_token, ..config.clone() }, source: Arc::new(source) };
-    if let Some((_, end)) = restore.archive_end() {
-        tracing::info!("the archive ends at raft index {end}");
+    Some(Ok(Restore { config: Config { initial_cluster_token, ..config.clone() }, source: Arc::new(source) }))
+}
+
+/// Returns the backup if the `decision` restores it, and otherwise logs why not.
+pub fn keep_if_used(restore: Option<Result<Restore, String>>, decision: Decision) -> Option<Restore> {
+    match (restore?, decision) {
+        (Ok(restore), Decision::Found { .. }) => return Some(restore),
+        (Ok(restore), Decision::Join(own))
+            if restore.backup() != Backup::File && identity::founding_identity(&restore.config) == Some(own) =>
+        {
+            tracing::info!(
+                "joining cluster {}, which another member has restored from the newest archive",
+                own.cluster
+            );
+        }
+        (_, Decision::Join(own) | Decision::Rejoin(own, _)) => tracing::warn!(
+            "ignoring --ringd-restore-from, because cluster {} exists, and this member gets its data from there. For a restore, \
+             stop all members, and move their data directories aside",
+            own.cluster
+        ),
+        (Ok(_), _) => tracing::warn!(
+            "ignoring --ringd-restore-from, because this member has begun to join a cluster that may still exist"
+        ),
+        (Err(why), _) => tracing::warn!("ignoring --ringd-restore-from: {why}"),
     }
-    Ok(Some(restore))
+    None
 }
 
 impl Restore {
-    /// The last entry of the archive. `None` for a file.
-    pub fn archive_end(&self) -> Option<LogPosition> {
+    pub fn backup(&self) -> Backup {
         match &*self.source {
-            Source::File(..) => None,
-            Source::Archive(log) => Some((log.end.term, log.end.index)),
+            Source::File(..) => Backup::File,
+            Source::Archive(log) => Backup::Archive((log.end.term, log.end.index)),
+        }
+    }
+
+    /// The members of the cluster that has written the archive.
+    pub fn members(&self) -> &[Member] {
+        match &*self.source {
+            Source::File(..) => &[],
+            Source::Archive(log) => &log.members,
         }
     }
 

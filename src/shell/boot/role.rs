@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringd_storage::etcd::exchange;
 
-use super::unusable;
-use super::{StartError, discovery, discovery_v3, etcd, identity, peer_urls, restore, srv};
+use super::{StartError, discovery, discovery_v3, disk, etcd, identity, peer_urls, restore, srv};
 use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::ClusterState;
 use crate::config::joining::{Joining, ProxyMode};
@@ -72,7 +71,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
     let is_etcds = etcd::owns_directory(config);
     if !is_etcds {
         restore::discard_interrupted(config)?;
-        unusable::examine(config)?;
+        disk::examine(config)?;
     }
 
     let (used, unknown) = previous_use(&config.data_dir)?;
@@ -238,7 +237,7 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// The directory of the write-ahead log.
-pub(super) fn wal_dir(config: &Config) -> PathBuf {
+pub fn wal_dir(config: &Config) -> PathBuf {
     config.wal_dir.clone().unwrap_or_else(|| config.data_dir.join("member").join("wal"))
 }
 
@@ -268,7 +267,8 @@ fn previous_use(data_dir: &Path) -> Result<(DirectoryUse, Vec<String>), StartErr
     Ok((used, unknown))
 }
 
-fn holds_log(wal_dir: &Path) -> io::Result<bool> {
+/// Whether a WAL directory has a log of ringd or etcd.
+pub fn holds_log(wal_dir: &Path) -> io::Result<bool> {
     Ok(list(wal_dir)?.iter().any(|name| name.ends_with(".wal")))
 }
 

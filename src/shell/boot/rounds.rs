@@ -6,12 +6,10 @@ use glommio::timer::Timer;
 
 use crate::shell::host::{clock, supervisor};
 
-/// How long a founder waits for the calls of former peers, which try at least twice a second.
-const LISTEN_TIME: Duration = Duration::from_secs(1);
 /// Time limit for the answer from one URL of another member.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 /// Like [`ASK_LIMIT`], after [`PATIENCE`]. Members answer immediately, unless the machine or the network is slow.
-pub(super) const LATE_ASK_LIMIT: Duration = Duration::from_secs(5);
+pub const LATE_ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Pause between rounds of questions. It is short, because the members are often started together.
 const PAUSE: Duration = Duration::from_millis(40);
 /// Like [`PAUSE`], after [`PATIENCE`].
@@ -31,12 +29,20 @@ impl Rounds {
         Self { begun: clock::monotonic(), stalled: Duration::ZERO, logged: String::new() }
     }
 
-    /// Whether running peers have had the time to call.
-    pub fn has_listened(&self) -> bool {
-        self.begun.elapsed() >= LISTEN_TIME + self.stalled
+    /// For how long running peers have had the time to call.
+    pub fn listened(&self) -> Duration {
+        self.begun.elapsed().saturating_sub(self.stalled)
     }
 
-    fn is_late(&self) -> bool {
+    /// Runs `work`, during which this process may not notice calls.
+    pub async fn apart<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let begun = clock::monotonic();
+        let result = work.await;
+        self.stalled += begun.elapsed();
+        result
+    }
+
+    pub fn is_late(&self) -> bool {
         self.begun.elapsed() >= PATIENCE
     }
 

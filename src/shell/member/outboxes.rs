@@ -72,6 +72,8 @@ pub struct Peer {
     connected: Cell<Option<Instant>>,
     /// The process at the other end of that stream, if its version says so.
     pub process: Cell<Option<u64>>,
+    /// Whether the last attempt to connect has reached a member of another cluster or history.
+    pub is_foreign: Cell<bool>,
     /// How often in a row the member has answered that it reaches another process at this member's peer URL.
     pub copy_objections: Cell<u32>,
     pub silence: Cell<Silence>,
@@ -96,6 +98,7 @@ impl Peer {
             wake: Notify::default(),
             connected: Cell::default(),
             process: Cell::default(),
+            is_foreign: Cell::default(),
             copy_objections: Cell::default(),
             silence: Cell::default(),
             suspected: Notify::default(),

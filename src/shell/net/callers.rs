@@ -1,4 +1,4 @@
-//! The members that call a process which has no node yet, and what that process tells them.
+//! The members that call a process which has no node yet, or whose node doesn't know them, and what a starting process tells them.
 //!
 //! A caller counts after the same checks as any peer: the listener has verified its certificate, and it proves the shared secret.
 
@@ -7,22 +7,20 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use ringd_storage::ids::ClusterId;
+use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::log::format::Identity;
 
 use super::stream::Stream;
 use super::{peer_secret, transfer};
 use crate::config::url::Url;
 use crate::core::cluster::process_info::ProcessInfo;
-use crate::core::cluster::rejoin::Call;
+use crate::core::cluster::start::{CALL_LIFETIME, Call};
 use crate::core::event::Standing;
 use crate::shell::host::clock;
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, parse_request, render_verdict};
 use crate::wire::peer_headers::{StartHeaders, parse_peer_urls, parse_process_info};
 use crate::wire::peer_proof::{PeerSecret, ProofContext};
 
-/// A member that gets no response calls again within this time.
-const CALL_LIFETIME: Duration = Duration::from_secs(7);
 /// Maximum number of callers, which is above any cluster size.
 const CALLERS_MAX: usize = 32;
 
@@ -33,7 +31,15 @@ pub struct Callers {
     pub token: u64,
     /// Set while this member has no log and asks the others. Their requests for `/members` get this with status 503.
     pub answer: Cell<Option<(ClusterId, StartHeaders)>>,
+    /// Set while this member waits for longer than a usual start takes. Probes and `/metrics` report that.
+    pub wait: RefCell<Option<Wait>>,
     callers: RefCell<Vec<Caller>>,
+}
+
+pub struct Wait {
+    /// A fixed word.
+    pub reason: &'static str,
+    pub text: String,
 }
 
 struct Caller {
@@ -66,19 +72,27 @@ impl Callers {
         let Some(handshake) = parse_request(request) else {
             // etcd has no secret, and a founder must not take the place of its cluster either.
             if self.secret.is_none() {
-                self.add(request, None);
+                self.add(parse_peer_urls(request), None);
             }
             return Ok(true);
         };
 
         if is_authentic(self.secret.as_ref(), stream, &handshake).await? {
-            self.add(request, Some(call_of(&handshake, parse_process_info(request))));
+            self.add(parse_peer_urls(request), Some(call_of(&handshake, parse_process_info(request))));
         }
         Ok(self.secret.is_none())
     }
 
-    fn add(&self, request: &[u8], call: Option<Call>) {
-        let urls: Vec<Url> = parse_peer_urls(request).filter_map(|url| Url::parse(url).ok()).collect();
+    /// How long ago a member has last called.
+    pub fn since_call_of(&self, member: MemberId) -> Option<Duration> {
+        let callers = self.callers.borrow();
+        let of_member = callers.iter().filter(|caller| caller.call.as_ref().is_some_and(|call| call.from == member));
+        of_member.map(|caller| caller.at.elapsed()).min()
+    }
+
+    /// Records a caller that has passed the checks.
+    pub fn add<'a>(&self, urls: impl Iterator<Item = &'a str>, call: Option<Call>) {
+        let urls: Vec<Url> = urls.filter_map(|url| Url::parse(url).ok()).collect();
         let ids = |call: &Option<Call>| call.as_ref().map(|call| (call.from, call.to));
         let is_same = |earlier: &Caller| earlier.urls == urls && ids(&earlier.call) == ids(&call);
 

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use ringd_storage::ids::MemberId;
-use ringd_storage::log::rejoin_notes::Loss;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
 use super::{admission, book, etcd, snapshots};
@@ -92,7 +91,7 @@ async fn serve(
     (handshake, info): (Handshake, Option<ProcessInfo>),
     rest: &[u8],
 ) -> io::Result<()> {
-    if admission::check_former_peer(streams, stream, &handshake, info.clone()).await? {
+    if admission::record_former_peer(streams, stream, &handshake, info.clone()).await? {
         return Ok(());
     }
 
@@ -111,7 +110,8 @@ async fn serve(
     let admit = || streams.member.node.borrow().admit(call.clone(), admission::reached(streams, handshake.from));
 
     let mut verdict = check_handshake(streams, &handshake, is_proven);
-    if verdict == HandshakeVerdict::Accepted && matches!(admit(), Err(Objection::Unusable(Loss::Missing))) {
+    let is_tentative = streams.member.node.borrow().has_begun_as_new();
+    if verdict == HandshakeVerdict::Accepted && is_tentative && matches!(admit(), Err(Objection::IsOutdated)) {
         // This member is about to restart, which the caller can't conclude from the response.
         verdict = HandshakeVerdict::Busy;
     }
@@ -155,8 +155,10 @@ async fn serve(
         }
     }
 
-    // Also after an objection: only the response to its own call tells this member that its log is outdated.
-    book::introduce(streams, handshake.from, &handshake.peer_urls);
+    // Also after another objection: only the response to its own call tells this member that its log is outdated.
+    if admission::check_history(streams, &call).is_ok() {
+        book::introduce(streams, handshake.from, &handshake.peer_urls);
+    }
 
     // The caller finds the same objection in the response, but only believes a response with a proof.
     let Ok(input) = admit() else { return finish(stream, &out).await };
@@ -176,7 +178,7 @@ async fn serve(
     match handshake.purpose {
         StreamPurpose::Messages => {
             let registered = RegisteredStream { streams, incoming: streams.arrived(handshake.from) };
-            let ended = receive_messages(streams, &registered.incoming, stream, inbox).await;
+            let ended = receive_messages(streams, &registered.incoming, call, stream, inbox).await;
             drop(registered);
             tracing::debug!(?ended, "the stream from peer {} ended", handshake.from);
             Ok(())
@@ -290,12 +292,22 @@ fn log_verdict(streams: &PeerStreams, handshake: &Handshake, verdict: &Handshake
 async fn receive_messages(
     streams: &PeerStreams,
     incoming: &IncomingStream,
+    mut call: PeerHandshake,
     stream: &mut Stream,
     mut inbox: BytesMut,
 ) -> io::Result<()> {
     let (mut since_yield, mut unfinished) = (0, None::<Instant>);
     let mut answered = clock::monotonic();
+    let has_history_id = || streams.member.node.borrow().history_claim().has_id();
+    let mut had_history_id = has_history_id();
+
     loop {
+        admission::check_history(streams, &call)?;
+        if !had_history_id && has_history_id() {
+            had_history_id = true;
+            glommio::spawn_local(admission::learn(streams, &call)).detach();
+        }
+
         let mut answer = Vec::new();
         loop {
             let arrived = inbox.len();
@@ -314,7 +326,10 @@ async fn receive_messages(
                     streams.member.input(Input::PeerCapacity { member: incoming.from, bytes });
                 }
                 Ok(Some(Frame::Generation(member, generation))) => {
-                    glommio::spawn_local(admission::learn(streams, [(member, generation)].into())).detach();
+                    if let Some(info) = call.info.as_mut() {
+                        info.note_generation(member, generation);
+                    }
+                    glommio::spawn_local(admission::learn(streams, &call)).detach();
                 }
                 Ok(Some(Frame::MemoryIsFull(_))) => {}
                 Ok(Some(Frame::Ping(number))) => append_pong(&mut answer, number),

@@ -1,21 +1,20 @@
-//! Performs the node's decisions about handshakes: stores generations, explains objections, and gives up an unusable log.
+//! Performs the node's decisions about handshakes: stores generations, explains objections, and restarts if peers dispute the log.
 
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 use ringd_storage::ids::MemberId;
-use ringd_storage::log::rejoin_notes::{Generations, Loss, mark_unusable, store_generations};
+use ringd_storage::log::rejoin_notes::{mark_disputed, store_generations};
 
 use super::send::PAUSE_MAX;
 use super::streams::PeerStreams;
-use crate::config::url::Url;
+use crate::core::cluster::history_id::Relation;
 use crate::core::cluster::membership::member_id;
 use crate::core::cluster::process_info::{Objection, ProcessInfo};
 use crate::core::cluster::silence::SILENCE_LIMIT;
+use crate::core::cluster::start::LISTEN_TIME;
 use crate::core::input::Input;
 use crate::core::node::handshakes::PeerHandshake;
-use crate::shell::boot::identity;
 use crate::shell::host::ending::{die, restart};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::outboxes::Peer;
@@ -24,12 +23,27 @@ use crate::shell::net::stream::Stream;
 use crate::wire::peer_handshake::Handshake;
 use crate::wire::peer_headers::render_process_info;
 
-/// Time limit for the member list of a former peer.
-const ASK_LIMIT: Duration = Duration::from_secs(2);
-
 /// After a restart, a peer's stream leads to the former process until the peer notices its silence. Only this many objections in a
 /// row, which take longer than that, point to a copy. They are counted instead of timed, because the peer may be paused.
 const OBJECTIONS_TO_A_COPY: u32 = (2 * SILENCE_LIMIT.as_millis() / PAUSE_MAX.as_millis()) as u32;
+
+/// The reason why there is no stream with a member of another history.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it has the same cluster ID, but another history: one of the two clusters was founded again, restored or started with \
+     --force-new-cluster. The members exchange nothing, and keep their files. Decide which data is right, stop the members with the \
+     other data, and move their directories aside (quorum.md in the manual has the steps)"
+)]
+pub(super) struct OtherHistory;
+
+/// Repeats the comparison of the histories during a stream.
+///
+/// # Errors
+/// The stream must be closed.
+pub(super) fn check_history(streams: &PeerStreams, theirs: &PeerHandshake) -> io::Result<()> {
+    let is_same = streams.member.node.borrow().relation(theirs) == Relation::Same;
+    if is_same { Ok(()) } else { Err(io::Error::other(OtherHistory)) }
+}
 
 /// Whether a handshake comes from this process.
 pub(super) fn is_this_process(streams: &PeerStreams, theirs: &ProcessInfo) -> bool {
@@ -60,7 +74,7 @@ pub(super) fn send_generations(streams: &PeerStreams, peer: &Peer) {
 }
 
 /// Passes the generations that another member knows to the node and to all peers. The future stores them.
-pub(super) fn learn(streams: &PeerStreams, theirs: Generations) -> impl Future<Output = ()> + use<> {
+pub(super) fn learn(streams: &PeerStreams, theirs: &PeerHandshake) -> impl Future<Output = ()> + use<> {
     let member = Rc::clone(&streams.member);
     let new = member.node.borrow().new_generations(theirs);
     if !new.is_empty() {
@@ -90,9 +104,7 @@ async fn store(member: Rc<LocalMember>) {
 /// The reason why the stream must be closed.
 pub(super) async fn take_response(streams: &PeerStreams, handshake: PeerHandshake) -> io::Result<()> {
     let member = &streams.member;
-    if let Some(theirs) = &handshake.info {
-        learn(streams, theirs.generations.clone()).await;
-    }
+    learn(streams, &handshake).await;
 
     let (peer, reached) = (handshake.member, reached(streams, handshake.member));
     let admitted = member.node.borrow().admit(handshake, reached);
@@ -107,9 +119,8 @@ pub(super) async fn take_response(streams: &PeerStreams, handshake: PeerHandshak
             member.input(input);
             return Ok(());
         }
-        Err(Objection::Unusable(loss)) => {
-            give_up_log(streams, loss, &format!("peer {peer} knows this member with another log"))
-        }
+        Err(Objection::IsOutdated) => dispute_log(streams, &format!("peer {peer} knows this member with another log")),
+        Err(Objection::OtherHistory) => return Err(io::Error::other(OtherHistory)),
         Err(Objection::PeerIsOutdated) => "it has started with an old data directory",
         Err(Objection::IsCopy) if objections < OBJECTIONS_TO_A_COPY => "it hasn't connected to this process yet",
         Err(Objection::IsCopy) => {
@@ -121,44 +132,42 @@ pub(super) async fn take_response(streams: &PeerStreams, handshake: PeerHandshak
     Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
 }
 
-/// Stops this member if a caller belongs to the cluster that this member had before it lost its data. Returns whether the caller has
-/// claimed that, and its connection must be closed.
+/// Records a caller that may belong to the cluster which this member had before it lost its data. Returns whether the proof of the
+/// shared secret has used up the connection.
 ///
 /// # Errors
 /// The error of the connection.
-pub(super) async fn check_former_peer(
+pub(super) async fn record_former_peer(
     streams: &PeerStreams,
     stream: &mut Stream,
     handshake: &Handshake,
     info: Option<ProcessInfo>,
 ) -> io::Result<bool> {
     let call = call_of(handshake, info);
-    let is_claimed = || streams.member.node.borrow().is_former_peer(&call);
-    if !is_claimed() {
+    // The calls in between get a response, from which the caller learns that it has reached another cluster.
+    let is_due = streams.callers.since_call_of(call.from).is_none_or(|time| time > LISTEN_TIME);
+    if !is_due || !streams.member.node.borrow().may_be_former_peer(&call) {
         return Ok(false);
     }
 
     if is_authentic(streams.secret.as_ref(), stream, handshake).await? {
-        for url in handshake.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
-            let Ok(facts) = identity::ask(&streams.tls, &url, ASK_LIMIT).await else { continue };
-            let is_listed = |id| facts.members.iter().any(|member| member.id == id);
-            if facts.cluster == call.to.cluster && is_listed(call.from) && is_listed(call.to.member) && is_claimed() {
-                let why =
-                    format!("member {} at {url} knows this member, but has a cluster with other members", call.from);
-                give_up_log(streams, Loss::SecondCluster, &why);
-            }
-        }
+        streams.callers.add(handshake.peer_urls.iter().map(String::as_str), Some(call));
+        streams.former_peer_called.notify();
     }
-    Ok(true)
+    Ok(streams.secret.is_some() && handshake.nonce.is_some())
 }
 
-/// Marks the log as unusable and restarts, so that the rule for the start decides. This blocks, because nothing may be served anymore.
-pub fn give_up_log(streams: &PeerStreams, loss: Loss, why: &str) -> ! {
+/// Restarts with a note that makes the start ask the peers first. This blocks, because nothing may be served anymore.
+pub fn dispute_log(streams: &PeerStreams, why: &str) -> ! {
     let wal_dir = streams.member.disk.segments();
-    if let Err(error) = mark_unusable(&wal_dir, loss) {
+    if let Err(error) = mark_disputed(&wal_dir) {
         die(&format!("{why}, and this member cannot note that in {}: {error}", wal_dir.path().display()));
     }
+    start_again(streams, why)
+}
 
+/// Restarts, unless the settings would change the cluster again.
+pub fn start_again(streams: &PeerStreams, why: &str) -> ! {
     if !streams.may_restart {
         die(&format!("{why}: start this member without --force-new-cluster"));
     }

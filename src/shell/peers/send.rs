@@ -15,9 +15,11 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
+use super::admission::OtherHistory;
 use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
 use super::{admission, etcd, probes};
 use crate::config::url::Url;
+use crate::core::cluster::process_info::ProcessInfo;
 use crate::core::event::Standing;
 use crate::core::input::Input;
 use crate::core::node::handshakes::PeerHandshake;
@@ -37,7 +39,7 @@ use crate::wire::peer_proof::ProofContext;
 
 /// Pause after the first failed attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Longest pause. A founder that has lost its data must get a call while it listens (`boot/rounds.rs`), also on a busy machine.
+/// Longest pause. A founder that has lost its data must get a call while it listens (`LISTEN_TIME`), also on a busy machine.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(200);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of different reasons that are logged for a member until it is reached. Each reason is logged once.
@@ -83,6 +85,9 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
             Some(url) => connect(&streams, &peer, url).await,
             None => Err(io::ErrorKind::AddrNotAvailable.into()),
         };
+
+        let cause = ended.as_ref().err().and_then(io::Error::get_ref);
+        peer.is_foreign.set(cause.is_some_and(|cause| cause.is::<ClusterMismatch>() || cause.is::<OtherHistory>()));
 
         match ended {
             Ok(error) => {
@@ -132,7 +137,7 @@ async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::R
         error.get_ref().is_some_and(|inner| inner.is::<UnexpectedStatus>())
             && streams.member.node.borrow().is_in_trial()
     };
-    let (mut stream, rest) = match open(streams, peer.id, url, StreamPurpose::Messages).await {
+    let (mut stream, rest, response) = match open(streams, peer.id, url, StreamPurpose::Messages).await {
         Err(error) if may_be_etcd(&error) => return etcd::link::run(streams, peer, url).await,
         opened => opened?,
     };
@@ -142,11 +147,11 @@ async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::R
     peer.set_connected(true);
     admission::send_generations(streams, peer);
     peer.announce_capacity(&streams.member.node.borrow());
-    let sending = pump(streams, peer, &mut stream, BytesMut::from(&rest[..]));
+    let sending = pump(streams, peer, &response, &mut stream, BytesMut::from(&rest[..]));
     Ok(or(sending, async { probes::ask_when_silent(streams, peer, url).await }).await)
 }
 
-/// Opens a stream. Also returns the bytes that followed the response to the handshake.
+/// Opens a stream. Also returns the bytes that followed the response to the handshake, and that response.
 ///
 /// # Errors
 /// The error of the connection, or the reason why one of the members rejects the stream.
@@ -155,7 +160,7 @@ pub async fn open(
     to: MemberId,
     url: &Url,
     purpose: StreamPurpose,
-) -> io::Result<(Stream, Vec<u8>)> {
+) -> io::Result<(Stream, Vec<u8>, PeerHandshake)> {
     let secret = streams.secret.as_ref();
     let nonce = secret.map(|_| peer_secret::draw_nonce()).transpose()?;
     let sent = {
@@ -210,28 +215,37 @@ pub async fn open(
         level = Some(identity::ask_format_level(&streams.tls, url, HANDSHAKE_LIMIT).await.map_err(io::Error::other)?);
     }
 
+    let is_of_cluster = response.cluster == Some(sent.cluster);
+    if let Some(needed) =
+        streams.member.node.borrow().level_above(to, level).filter(|_| is_of_cluster && level.is_some())
+    {
+        return rejected(format!(
+            "it runs an older version of ringd, which cannot read the log of this cluster (format level {needed}): upgrade it"
+        ));
+    }
+
     // Rejections have no proofs, so any process at the URL may have sent them.
     let is_authentic = response.member == Some(to) && (secret.is_none() || response.status == 101);
-    let info = info.filter(|_| is_authentic);
     if let Some(peer) = streams.member.peers.get(to).filter(|_| purpose == StreamPurpose::Messages) {
-        peer.process.set(info.as_ref().map(|info| info.process));
+        peer.process.set(info.as_ref().filter(|_| is_authentic).map(|info| info.process));
+    }
+
+    let has_standing = response.standing.is_some() && is_of_cluster;
+    let standing = Standing { format_level: level, ..response.standing.unwrap_or_default() };
+    let mut theirs = PeerHandshake { member: to, standing, info, is_response: true };
+    if !is_authentic {
+        // The history can only make this member believe less.
+        theirs.info = theirs.info.map(|info| ProcessInfo { history: info.history, ..ProcessInfo::default() });
+        theirs.standing.knows_you = false;
     }
 
     // A removed member only gets rejections. The report ends the process, but its log stays usable.
-    let standing = response.standing.filter(|standing| is_authentic || standing.removed_you);
-    if let Some(standing) = standing.filter(|_| response.cluster == Some(sent.cluster)) {
-        let standing = Standing { format_level: level, knows_you: standing.knows_you && is_authentic, ..standing };
-        admission::take_response(streams, PeerHandshake { member: to, standing, info, is_response: true }).await?;
+    if has_standing && (is_authentic || theirs.standing.removed_you) {
+        admission::take_response(streams, theirs.clone()).await?;
     }
 
     match verdict {
-        Some(HandshakeVerdict::Accepted) => match streams.member.node.borrow().level_above(to, level) {
-            Some(needed) => rejected(format!(
-                "it runs an older version of ringd, which cannot read the log of this cluster (format level {needed}): \
-                 upgrade it"
-            )),
-            None => Ok((stream, rest)),
-        },
+        Some(HandshakeVerdict::Accepted) => Ok((stream, rest, theirs)),
         Some(HandshakeVerdict::ForeignCluster(theirs)) => {
             log_foreign_member(streams, to, theirs);
             Err(io::Error::other(ClusterMismatch))
@@ -274,11 +288,19 @@ fn describe_needed_version(needed: u32) -> String {
 }
 
 /// Sends the queued messages and receives the answers to probes until the stream ends. Returns the reason.
-async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, mut inbox: BytesMut) -> io::Error {
+async fn pump(
+    streams: &Rc<PeerStreams>,
+    peer: &Rc<Peer>,
+    response: &PeerHandshake,
+    stream: &mut Stream,
+    mut inbox: BytesMut,
+) -> io::Error {
     let (mut sending, mut sent) = (Vec::new(), 0);
     loop {
         let mut woken = pin!(peer.wake.wait());
         let outcome = poll_fn(|context| {
+            admission::check_history(streams, response)?;
+
             loop {
                 if sent == sending.len() {
                     if sending.capacity() > BUFFER_KEEP_BYTES {

@@ -166,7 +166,7 @@ async fn open_any(streams: &Rc<PeerStreams>, peer: &Peer, bytes: u64) -> io::Res
     let mut failure = io::ErrorKind::AddrNotAvailable.into();
     for url in peer.urls() {
         match send::open(streams, peer.id, &url, StreamPurpose::Snapshot { bytes }).await {
-            Ok(opened) => return Ok(opened),
+            Ok((stream, rest, _)) => return Ok((stream, rest)),
             Err(error) => failure = error,
         }
     }

@@ -18,6 +18,7 @@ use crate::core::cluster::silence::Silence;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
+use crate::shell::net::callers::Callers;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer::poll_receive;
@@ -56,6 +57,9 @@ pub struct PeerStreams {
     pub cluster_token: String,
     /// False if a start with the same settings would change the cluster.
     pub may_restart: bool,
+    /// The callers that may belong to a cluster which this member had before.
+    pub callers: Callers,
+    pub former_peer_called: Notify,
     pub incoming: RefCell<Vec<Rc<IncomingStream>>>,
     /// Whether a snapshot is being received.
     pub receiving: Cell<bool>,
@@ -85,6 +89,8 @@ impl PeerStreams {
             own_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
             cluster_token: config.initial_cluster_token.clone(),
             may_restart: !config.force_new_cluster,
+            callers: Callers::default(),
+            former_peer_called: Notify::default(),
             incoming: RefCell::default(),
             receiving: Cell::default(),
             rejects_snapshots: Cell::default(),

@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 
 use super::incomplete;
 use super::ownership::{self, Ownership};
@@ -20,7 +20,7 @@ use super::private::{FILE_MODE, OTHERS};
 use crate::etcd::foreign::{self, COPY_END, DATABASE_NAME, EtcdData};
 use crate::ids::{ClusterId, MemberId};
 use crate::io::fs::FsMedium;
-use crate::io::medium::{Access, Medium as _};
+use crate::io::medium::{Access, Medium as _, StoredFile as _};
 use crate::log::format::{Identity, OWNER_NAME};
 use crate::log::format::{parse_segment_name, parse_spare_name};
 use crate::log::remedy::quoted;
@@ -39,6 +39,7 @@ pub(crate) const LOCK_RETRY: Duration = Duration::from_millis(20);
 /// A locked data directory.
 #[derive(Debug)]
 pub struct DataDir {
+    member: FsMedium,
     wal: FsMedium,
     snap: FsMedium,
     locks: Vec<File>,
@@ -189,6 +190,9 @@ impl DataDir {
         let locked = create(&member, ownership).and_then(|()| lock(&member));
         let user = rustix::process::geteuid().as_raw();
         let mut locks = vec![locked.map_err(|error| name_owner(error, data_dir, user))?];
+        let open = |path: &Path| FsMedium::open(path).map_err(io_error("open", path));
+        let member_dir = open(&member)?;
+
         let wal_path = match wal_dir {
             None => member.join("wal"),
             Some(separate) => separate.to_path_buf(),
@@ -200,7 +204,6 @@ impl DataDir {
         if wal_dir.is_some() {
             locks.push(lock(&wal_path)?);
         }
-        let open = |path: &Path| FsMedium::open(path).map_err(io_error("open", path));
         let (wal, snap) = (open(&wal_path)?, open(&snap_path)?);
         let names = wal.list().map_err(io_error("list", &wal_path))?;
         let is_written = |name: &&String| parse_segment_name(name).is_some() || parse_spare_name(name).is_some();
@@ -209,7 +212,7 @@ impl DataDir {
         if foreign::holds_copy(&snap).unwrap_or(false) {
             snap.remove(DATABASE_NAME).map_err(io_error("remove", &snap_path.join(DATABASE_NAME)))?;
         }
-        Ok(Self { wal, snap, locks })
+        Ok(Self { member: member_dir, wal, snap, locks })
     }
 
     /// Also holds the locks of the directories to which the files will move.
@@ -218,9 +221,15 @@ impl DataDir {
         self
     }
 
-    /// The directory `member`, whatever its name is at the moment.
-    fn member(&self) -> &Path {
-        ownership::parent(self.snap.path())
+    /// The directory `member`, whatever its name was when it was opened.
+    pub(super) const fn member(&self) -> &FsMedium {
+        &self.member
+    }
+
+    /// Whether all paths still lead to the open directories. This blocks.
+    #[doc(hidden)]
+    pub fn is_at_path(&self) -> io::Result<bool> {
+        Ok(self.member.is_at_path()? && self.wal.is_at_path()? && self.snap.is_at_path()?)
     }
 
     /// Marks a directory without data as incomplete until [`Self::note_owner`], before a starting member restores data into it.
@@ -283,13 +292,13 @@ impl DataDir {
 
     /// Whether the directory has had a log.
     pub fn has_owner(&self) -> bool {
-        self.member().join(OWNER_NAME).exists()
+        self.member.list().is_ok_and(|names| names.iter().any(|name| name == OWNER_NAME))
     }
 
     /// The member whose log the directory has had.
     #[doc(hidden)]
     pub fn owner(&self) -> Option<Identity> {
-        parse_owner(&std::fs::read_to_string(self.member().join(OWNER_NAME)).ok()?)
+        parse_owner(&self.member.read_text(OWNER_NAME).ok()?)
     }
 
     /// Records the owner of the log, so that a missing log is noticed. The directory is then complete. This blocks.
@@ -299,18 +308,23 @@ impl DataDir {
     }
 
     pub(crate) fn write_owner(&self, owner: &Identity) -> Result<(), DataDirError> {
-        let (path, line) = (self.member().join(OWNER_NAME), owner_line(owner));
-        if std::fs::read_to_string(&path).is_ok_and(|noted| noted == line) {
+        let line = owner_line(owner);
+        if self.member.read_text(OWNER_NAME).is_ok_and(|noted| noted == line) {
             return Ok(());
         }
+
         let write = || {
-            let mut file = open_or_create(&path)?;
-            file.set_len(0)?;
-            file.write_all(line.as_bytes())?;
-            file.sync_all()?;
-            File::open(self.member())?.sync_all()
+            let file = match self.member.create(OWNER_NAME) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    self.member.open_flags(OWNER_NAME, OFlags::WRONLY | OFlags::TRUNC)
+                }
+                created => created,
+            }?;
+            file.write_at(line.as_bytes(), 0)?;
+            file.sync_data()?;
+            self.member.sync_dir()
         };
-        write().map_err(io_error("write", &path))
+        write().map_err(io_error("write", &self.member.path().join(OWNER_NAME)))
     }
 
     pub fn wal(&self) -> &FsMedium {

@@ -12,7 +12,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 use super::private::FILE_MODE;
 
 /// As in etcd.
-const DIRECTORY_MODE: u32 = 0o700;
+pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 
 /// The user and the group that new files get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

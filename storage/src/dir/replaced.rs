@@ -3,12 +3,12 @@
 //! They are in `member/replaced-N`, which has the layout of the directory `member`. Files can't be renamed to another mount, so a
 //! directory of the log or of the snapshots that is on one has its own `replaced-N`.
 
-use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use super::datadir::DataDir;
 use super::history_files::former_name;
-use super::ownership::{create_subdirectory, parent};
+use super::ownership::parent;
 use super::{incomplete, kept};
 use crate::archive::HELD_NAME;
 use crate::change_index::DIRECTORY_NAME;
@@ -27,24 +27,31 @@ pub fn parse_name(name: &str) -> Option<u64> {
     name.strip_prefix(REPLACED_PREFIX)?.parse().ok()
 }
 
+fn number_of(name: &str) -> Option<u64> {
+    parse_name(name).or_else(|| name.strip_prefix(REMOVED_PREFIX)?.parse().ok())
+}
+
 /// The directories with either prefix, and their numbers.
 pub fn list(wal: &FsMedium, snap: &FsMedium) -> io::Result<Vec<(u64, PathBuf)>> {
-    let number = |name: &str| parse_name(name).or_else(|| name.strip_prefix(REMOVED_PREFIX)?.parse().ok());
+    list_in([&FsMedium::open(parent(snap.path()))?, wal, snap])
+}
+
+fn list_in(roots: [&FsMedium; 3]) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
-    for root in [parent(snap.path()), wal.path(), snap.path()] {
-        let names = FsMedium::open(root)?.list()?;
-        found.extend(names.iter().filter_map(|name| Some((number(name)?, root.join(name)))));
+    for root in roots {
+        found.extend(root.list()?.iter().filter_map(|name| Some((number_of(name)?, root.path().join(name)))));
     }
     Ok(found)
 }
 
-/// Moves the log, the snapshots and all that was derived from them. Returns the directories that have got files.
+/// Moves the log, the snapshots and all that was derived from them. Returns the directories that have got files. Only the open
+/// directories change, wherever their paths lead.
 ///
 /// An interruption leaves a part of the files, so the log must have been [marked](crate::log::rejoin_notes::mark_unusable).
-pub fn move_aside(wal: &FsMedium, snap: &FsMedium, prefix: &str) -> io::Result<Vec<PathBuf>> {
-    let last = list(wal, snap)?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
+pub fn move_aside(directory: &DataDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    let (member, wal, snap) = (directory.member(), directory.wal(), directory.snap());
+    let last = list_in([member, wal, snap])?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
     let name = format!("{prefix}{}", last.saturating_add(1));
-    let member = parent(snap.path());
 
     // Spares have no data, and the new log may need their space.
     wal.list()?.iter().filter(|name| parse_spare_name(name).is_some()).try_for_each(|name| wal.remove(name))?;
@@ -52,17 +59,21 @@ pub fn move_aside(wal: &FsMedium, snap: &FsMedium, prefix: &str) -> io::Result<V
     let mut targets = Vec::new();
     // The name of the owner moves last, because the next start needs it after an interruption.
     let parts =
-        [(snap.path(), "snap", is_data as fn(&str) -> bool), (wal.path(), "wal", is_data), (member, "", is_derived)];
+        [(snap, Some("snap"), is_data as fn(&str) -> bool), (wal, Some("wal"), is_data), (member, None, is_derived)];
     for (source, part, must_move) in parts {
-        let mut names = FsMedium::open(source)?.list()?;
+        let mut names = source.list()?;
         names.retain(|name| must_move(name));
         if names.is_empty() {
             continue;
         }
 
-        let move_to = |target: PathBuf| move_files(source, &names, &target.join(part)).map(|()| target);
-        targets.push(match move_to(member.join(&name)) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => move_to(source.join(&name))?,
+        let move_below = |root: &FsMedium| {
+            let target = root.subdirectory(&name)?;
+            move_files(source, &names, &part.map_or_else(|| Ok(target.clone()), |part| target.subdirectory(part))?)?;
+            Ok::<_, io::Error>(target.path().to_owned())
+        };
+        targets.push(match move_below(member) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => move_below(source)?,
             moved => moved?,
         });
     }
@@ -80,10 +91,9 @@ fn is_derived(name: &str) -> bool {
     name == OWNER_NAME || name == DIRECTORY_NAME || kept::parse_name(name).is_some()
 }
 
-fn move_files(from: &Path, names: &[String], to: &Path) -> io::Result<()> {
-    create_subdirectory(to)?;
-    names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+fn move_files(from: &FsMedium, names: &[String], to: &FsMedium) -> io::Result<()> {
+    names.iter().try_for_each(|name| from.move_into(name, to))?;
 
-    File::open(to)?.sync_all()?;
-    File::open(from)?.sync_all()
+    to.sync_dir()?;
+    from.sync_dir()
 }

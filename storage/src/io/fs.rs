@@ -163,9 +163,12 @@ impl FsMedium {
     /// Like [`Self::open`]. `is_live` becomes [`StoredFile::is_live`] of all files.
     #[doc(hidden)]
     pub fn open_live(path: &Path, is_live: bool) -> io::Result<Self> {
-        let first = open_directory(path)?;
+        Ok(Self::of_directory(open_directory(path)?, is_live))
+    }
+
+    fn of_directory(first: (PathBuf, OwnedFd), is_live: bool) -> Self {
         let location = Location { first, moved: OnceLock::new(), names: RwLock::default(), is_live };
-        Ok(Self {
+        Self {
             inner: Arc::new(OpenDir {
                 space_limit: OnceLock::new(),
                 location: Arc::new(location),
@@ -175,7 +178,7 @@ impl FsMedium {
             }),
             removed: None,
             shows_history: false,
-        })
+        }
     }
 
     /// See [`Self::open_live`].
@@ -237,6 +240,54 @@ impl FsMedium {
 
     fn dir(&self) -> BorrowedFd<'_> {
         self.inner.location.current().1.as_fd()
+    }
+
+    /// Whether [`Self::path`] still leads to the open directory. A mount or a rename may have changed that. This blocks.
+    #[doc(hidden)]
+    pub fn is_at_path(&self) -> io::Result<bool> {
+        let _names = self.hold_names();
+        self.compare_with_path()
+    }
+
+    /// Whether the open directory was removed. This blocks.
+    #[doc(hidden)]
+    pub fn is_removed(&self) -> io::Result<bool> {
+        Ok(rustix::fs::fstat(self.dir())?.st_nlink == 0)
+    }
+
+    fn compare_with_path(&self) -> io::Result<bool> {
+        let (open, found) = (rustix::fs::fstat(self.dir())?, rustix::fs::stat(self.path()));
+        match found {
+            Err(Errno::NOENT | Errno::NOTDIR) => Ok(false),
+            found => Ok(found.map(|found| (found.st_dev, found.st_ino))? == (open.st_dev, open.st_ino)),
+        }
+    }
+
+    /// Opens a directory inside this one, and creates it durably if necessary.
+    pub(crate) fn subdirectory(&self, name: &str) -> io::Result<Self> {
+        let created = match rustix::fs::mkdirat(self.dir(), name, Mode::from(ownership::DIRECTORY_MODE)) {
+            Err(Errno::EXIST) => false,
+            created => created.map(|()| true)?,
+        };
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let directory = File::from(rustix::fs::openat(self.dir(), name, flags, Mode::empty())?);
+        if created {
+            ownership::give(&directory, Ownership::inside(self.dir()));
+        }
+
+        self.sync_dir()?;
+        Ok(Self::of_directory((self.path().join(name), directory.into()), false))
+    }
+
+    /// Moves a file or a directory into another directory.
+    pub(crate) fn move_into(&self, name: &str, target: &Self) -> io::Result<()> {
+        Ok(rustix::fs::renameat(self.dir(), name, target.dir(), name)?)
+    }
+
+    /// Reads a small file. This blocks.
+    #[doc(hidden)]
+    pub fn read_text(&self, name: &str) -> io::Result<String> {
+        io::read_to_string(&*self.open_flags(name, OFlags::RDONLY)?.file)
     }
 
     /// Calls `move_files`, which moves all files to the directory `path`. If it succeeds, this value and all that were made from it
@@ -444,6 +495,10 @@ impl Medium for FsMedium {
 
     fn remove_path(&self, path: &str) -> io::Result<()> {
         let _names = self.hold_names();
+        if !self.compare_with_path()? {
+            return Err(io::Error::other(format!("{} no longer leads to the open directory", self.path().display())));
+        }
+
         let path = self.resolve(path);
         if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
     }

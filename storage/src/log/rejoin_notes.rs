@@ -9,6 +9,7 @@ use super::recover::note_empty_start;
 use crate::ids::{Generation, MemberId, UnixNanos};
 use crate::io::medium::Medium;
 
+const DISPUTED: &str = "disputed";
 const GENERATION: &str = "generation-";
 const REJOINING: &str = "rejoining";
 const REPAIRED: &str = "repaired-";
@@ -23,26 +24,14 @@ pub enum Loss {
     /// The log with which the member has run before isn't there.
     Missing,
     Damaged,
-    /// The member has had a log of a later generation.
-    Outdated,
-    /// The log belongs to a member that was removed. The report may be false, so this note only holds for one start.
-    Removed,
-    /// The member has founded its cluster again, although the other members of the first one exist.
-    SecondCluster,
 }
 
 impl Loss {
-    const ALL: [Self; 5] = [Self::Missing, Self::Damaged, Self::Outdated, Self::Removed, Self::SecondCluster];
-
-    fn file_name(self) -> String {
-        let word = match self {
-            Self::Missing => "missing",
-            Self::Damaged => "damaged",
-            Self::Outdated => "outdated",
-            Self::Removed => "removed",
-            Self::SecondCluster => "second-cluster",
-        };
-        format!("{UNUSABLE}{word}")
+    const fn file_name(self) -> &'static str {
+        match self {
+            Self::Missing => "unusable-missing",
+            Self::Damaged => "unusable-damaged",
+        }
     }
 }
 
@@ -54,8 +43,10 @@ pub struct RejoinNotes {
     pub is_rejoining: bool,
     /// When the member has last replaced damaged files.
     pub repaired_at: Option<UnixNanos>,
-    /// Set if the member must not start with this log.
+    /// Set while the files are moved aside, so that no start takes the remaining ones for a log.
     pub unusable: Option<Loss>,
+    /// Whether the last process has ended because of what its peers have said about this log.
+    pub is_disputed: bool,
 }
 
 impl RejoinNotes {
@@ -66,11 +57,15 @@ impl RejoinNotes {
         generations.sort_unstable();
 
         let repairs = names.iter().filter_map(|name| name.strip_prefix(REPAIRED)?.parse().ok());
+        let unusable =
+            [Loss::Missing, Loss::Damaged].into_iter().find(|loss| names.iter().any(|name| name == loss.file_name()));
         Ok(Self {
             generations: generations.into_iter().collect(),
             is_rejoining: names.iter().any(|name| name == REJOINING),
             repaired_at: repairs.max().map(UnixNanos::new),
-            unusable: Loss::ALL.into_iter().find(|loss| names.contains(&loss.file_name())),
+            unusable,
+            // 0.5.0 has noted each objection of a peer as a loss.
+            is_disputed: names.iter().any(|name| name == DISPUTED || name.starts_with(UNUSABLE) && unusable.is_none()),
         })
     }
 }
@@ -106,11 +101,15 @@ pub(super) fn end_rejoin(wal_dir: &impl Medium) -> io::Result<()> {
 }
 
 pub fn mark_unusable(wal_dir: &impl Medium, loss: Loss) -> io::Result<()> {
-    create(wal_dir, &loss.file_name())
+    create(wal_dir, loss.file_name())
+}
+
+pub fn mark_disputed(wal_dir: &impl Medium) -> io::Result<()> {
+    create(wal_dir, DISPUTED)
 }
 
 pub fn mark_usable(wal_dir: &impl Medium) -> io::Result<()> {
-    remove_if(wal_dir, |name| name.starts_with(UNUSABLE))
+    remove_if(wal_dir, |name| name == DISPUTED || name.starts_with(UNUSABLE))
 }
 
 pub fn note_repair(wal_dir: &impl Medium, now: UnixNanos) -> io::Result<()> {
@@ -148,10 +147,11 @@ mod tests {
         begin_rejoin(&wal_dir, own, generation(9)).unwrap();
         begin_rejoin(&wal_dir, own, generation(10)).unwrap();
         note_repair(&wal_dir, UnixNanos::new(5)).unwrap();
-        mark_unusable(&wal_dir, Loss::Outdated).unwrap();
+        mark_unusable(&wal_dir, Loss::Missing).unwrap();
+        mark_disputed(&wal_dir).unwrap();
 
         let wal_dir = wal_dir.crash(&mut |_| 0);
-        let names = ["generation-ab-10-7", "rejoining", "repaired-5", "tail-cut", "unusable-outdated"];
+        let names = ["disputed", "generation-ab-10-7", "rejoining", "repaired-5", "tail-cut", "unusable-missing"];
         assert_eq!(wal_dir.list().unwrap(), names);
 
         wal_dir.put_file("generation-ab-9-7", Vec::new());
@@ -159,7 +159,8 @@ mod tests {
             generations: Generations::from([(own, generation(10))]),
             is_rejoining: true,
             repaired_at: Some(UnixNanos::new(5)),
-            unusable: Some(Loss::Outdated),
+            unusable: Some(Loss::Missing),
+            is_disputed: true,
         };
         assert_eq!(RejoinNotes::read(&wal_dir).unwrap(), expected);
 
@@ -167,7 +168,19 @@ mod tests {
         mark_usable(&wal_dir).unwrap();
         assert_eq!(
             RejoinNotes::read(&wal_dir).unwrap(),
-            RejoinNotes { is_rejoining: false, unusable: None, ..expected }
+            RejoinNotes { is_rejoining: false, unusable: None, is_disputed: false, ..expected }
         );
+    }
+
+    #[test]
+    fn the_objections_that_0_5_0_has_noted_are_disputes() {
+        for name in ["unusable-outdated", "unusable-removed", "unusable-second-cluster"] {
+            let wal_dir = MemoryMedium::new();
+            wal_dir.put_file(name, Vec::new());
+            assert_eq!(
+                RejoinNotes::read(&wal_dir).unwrap(),
+                RejoinNotes { is_disputed: true, ..RejoinNotes::default() }
+            );
+        }
     }
 }

@@ -330,7 +330,8 @@ impl RunConfig {
             self.disk_bytes = Some(rng.pick(&[6, 10]) * self.segment_bytes);
         }
         if let Some(mut rng) = plan.stream(Feature::Upgrade) {
-            self.format_level = *rng.pick(&[FormatLevel::LEVEL_1, FormatLevel::LEVEL_2, FormatLevel::LEVEL_6]);
+            self.format_level =
+                *rng.pick(&[FormatLevel::LEVEL_1, FormatLevel::LEVEL_2, FormatLevel::LEVEL_6, FormatLevel::LEVEL_7]);
         }
 
         if let Some(mut rng) = plan.stream(Feature::SmallMemory) {

@@ -55,8 +55,7 @@ pub struct HostFaults {
     pub damaged_values: Vec<String>,
     /// The host doesn't start, because its disk is damaged or empty. The operator must replace the member.
     pub start_rejected: bool,
-    /// The time at which a host with an empty disk asked the other members whether to bootstrap a cluster, and the decision, if
-    /// there was one.
+    /// Only released programs use this field.
     pub bootstrap_response: Option<(Nanos, Option<Decision>)>,
     /// The host's member was removed from the cluster, or is not yet added. Other members may still need the log of a
     /// removed member, so the host is restarted after faults until the process ends by itself.
@@ -81,7 +80,6 @@ impl HostFaults {
     }
 
     pub(crate) fn reset_for_start(&mut self) {
-        self.bootstrap_response = None;
         self.crash_after = None;
         self.sync_fails = false;
         self.ticks = 0;
@@ -384,6 +382,7 @@ impl Simulation {
 
     pub(crate) fn end_process(&mut self, host: HostId, how: &str) {
         let at = usize::from(host);
+        self.starts.end(host);
         if !self.end_trial_process(host) && self.hosts[at].process.take().is_none() {
             return;
         }

@@ -5,7 +5,7 @@
 //!
 //! | here | in the shell |
 //! |---|---|
-//! | [`Host::start`] | `src/shell/boot/open.rs` |
+//! | `Host::recover`, `Host::run` | `src/shell/boot/open.rs` |
 //! | [`MemberProcess::receive`] | `src/shell/member/driver.rs` |
 //! | [`MemberProcess::begin_sync`], [`MemberProcess::sync_step`] | `src/shell/member/sync.rs` |
 //! | [`MemberProcess::do_file_work`], [`MemberProcess::log_read`] | `src/shell/member/sync.rs` |
@@ -32,15 +32,17 @@ use ringd_core::state::install::{State, StateLoader};
 use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_core::v2::{NodeRef, StoreOptions};
 use ringd_core::v3::KeyValue;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::medium::StoredFile as _;
 use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
-use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::prepare::is_no_space;
-use ringd_storage::log::recover::{holds_wal, note_empty_start, recover_selecting};
-use ringd_storage::log::rejoin_notes::RejoinNotes;
+use ringd_storage::log::recover::{Recovered, holds_wal, note_empty_start, recover_selecting};
+use ringd_storage::log::rejoin_notes::mark_usable;
 use ringd_storage::log::sync::SyncOperation;
+use ringd_storage::log::verdict::Reason;
 use ringd_storage::log::wal::{SyncTicket, Wal, WalOptions};
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::payload::FormatLevel;
@@ -196,6 +198,22 @@ pub enum StartFailure {
     Later(String),
 }
 
+impl StartFailure {
+    pub(crate) fn later(error: impl std::fmt::Display) -> Self {
+        Self::Later(error.to_string())
+    }
+}
+
+/// A recovered log, and the state of its snapshot.
+pub(crate) struct Loaded {
+    pub recovered: Recovered<MemoryMedium>,
+    pub state: State,
+    files: Option<SnapshotReader<MemoryFile>>,
+    store_options: StoreOptions,
+    placement: PlacementPolicy,
+    usage: Usage,
+}
+
 impl Host {
     pub fn clock(&self, now: Nanos) -> UnixNanos {
         /// In November 2023. Any time far from 0 works.
@@ -204,7 +222,7 @@ impl Host {
         UnixNanos::new((BEGIN + now as i64 + rate + self.clock_offset) as u64)
     }
 
-    /// Recovers the log and starts the process. If the disk is empty and `founds` is set, the log of a new cluster is
+    /// Recovers the log and starts the process, without a decision. If the disk is empty and `founds` is set, the log of a new cluster is
     /// written first. `is_proven` means that the other members have confirmed that this member has never had any data.
     pub fn start(
         &mut self,
@@ -215,41 +233,58 @@ impl Host {
         seed: u64,
         random: u64,
     ) -> Result<(), StartFailure> {
-        let rejected = |error: &dyn std::fmt::Display| StartFailure::Refused(error.to_string());
-        let later = |error: &dyn std::fmt::Display| StartFailure::Later(error.to_string());
-        let options = WalOptions { segment_bytes: self.config.segment_bytes, spares: 1, epoch_seed: random };
-        let (wal_dir, snap_dir) = (self.disk.wal.clone(), self.disk.snap.clone());
-        let usage = Ledger::measure(&wal_dir, &snap_dir).map_err(|error| later(&error))?.usage();
-        let is_new = !holds_wal(&wal_dir).map_err(|error| later(&error))?;
+        let is_new = !holds_wal(&self.disk.wal).map_err(StartFailure::later)?;
         if is_new {
-            if self.config.initial.len() != 1 && !is_proven {
-                note_empty_start(&wal_dir).map_err(|error| later(&error))?;
-            }
-            let identity = Identity { cluster, member: self.id };
-            Wal::create(wal_dir.clone(), identity, options).map_err(|error| later(&error))?;
+            self.create_log(Identity { cluster, member: self.id }, !is_proven, random)?;
         }
+
+        let mut loaded = self.recover(random)?;
+        if is_new && founds {
+            loaded.recovered.write(bootstrap_log(&self.config.initial).records()).map_err(StartFailure::later)?;
+        }
+        self.run(loaded, now, seed)
+    }
+
+    fn wal_options(&self, random: u64) -> WalOptions {
+        WalOptions { segment_bytes: self.config.segment_bytes, spares: 1, epoch_seed: random }
+    }
+
+    pub(crate) fn create_log(&self, own: Identity, may_have_forgotten: bool, random: u64) -> Result<(), StartFailure> {
+        if self.config.initial.len() != 1 && may_have_forgotten {
+            note_empty_start(&self.disk.wal).map_err(StartFailure::later)?;
+        }
+        Wal::create(self.disk.wal.clone(), own, self.wal_options(random)).map(drop).map_err(StartFailure::later)
+    }
+
+    /// Ends a dispute about the log.
+    pub(crate) fn resume(&self, loaded: Loaded) -> Result<Loaded, StartFailure> {
+        mark_usable(&self.disk.wal).map(|()| loaded).map_err(StartFailure::later)
+    }
+
+    pub(crate) fn recover(&self, random: u64) -> Result<Loaded, StartFailure> {
+        let rejected = |error: &dyn std::fmt::Display| StartFailure::Refused(error.to_string());
+        let (wal_dir, snap_dir) = (self.disk.wal.clone(), self.disk.snap.clone());
+        let usage = Ledger::measure(&wal_dir, &snap_dir).map_err(StartFailure::later)?.usage();
+
         // The server doesn't read long values at its start, so their damage doesn't make a snapshot unusable.
         let mut read = |name: &str| verify_blocks(&snap_dir, name);
         let selection = NodeStart::selection(self.config.log_bytes);
-        let recovered = recover_selecting(wal_dir, &snap_dir, options, selection, &mut read);
-        let mut recovered = recovered.map_err(|error| match error {
-            WalkError::Io { .. } => later(&error),
+        let recovered = recover_selecting(wal_dir, &snap_dir, self.wal_options(random), selection, &mut read);
+        let recovered = recovered.map_err(|error| match error {
+            WalkError::Io { .. } => StartFailure::later(error),
+            WalkError::Refused(ref found)
+                if matches!(found.reason, Reason::Unreadable(_)) && !found.reason.is_damage() =>
+            {
+                StartFailure::later(error)
+            }
             WalkError::Refused(_) | WalkError::Empty(_) => rejected(&error),
         })?;
-        let is_empty = recovered.entries.is_empty() && recovered.snapshot.is_none();
-        // The first start may have been interrupted before it wrote the log of the new cluster.
-        let is_rejoining = RejoinNotes::read(&self.disk.wal).map_err(|error| later(&error))?.is_rejoining;
-        let was_founding =
-            || !is_rejoining && !self.config.initial.is_empty() && recovered.hard_state == HardState::default();
-        if is_empty && (if is_new { founds } else { was_founding() }) {
-            recovered.write(bootstrap_log(&self.config.initial).records()).map_err(|error| later(&error))?;
-        }
+
         let store_options = StoreOptions {
             history_events_max: self.config.history_events,
             history_bytes_max: (usage.snapshots_room() / HISTORIES_PER_DISK).min(64 << 20) as usize,
             hash_seed: random,
         };
-        let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone());
         let placement = match self.config.values_on_disk {
             true => PlacementPolicy { memory_max: 0, value_bytes_min: 1 },
             false => PlacementPolicy { memory_max: u64::MAX, value_bytes_min: LONG_VALUE_BYTES },
@@ -262,6 +297,15 @@ impl Host {
             }
             Some(reader) => load(reader, &store_options, placement).map_err(|error| rejected(&error))?,
         };
+        Ok(Loaded { recovered, state, files: loaded, store_options, placement, usage })
+    }
+
+    /// Starts the process with a recovered log.
+    pub(crate) fn run(&mut self, loaded: Loaded, now: Nanos, seed: u64) -> Result<(), StartFailure> {
+        let Loaded { recovered, state, files, store_options, placement, usage } = loaded;
+        let (cluster, snap_dir) = (recovered.identity.cluster, self.disk.snap.clone());
+        let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone());
+
         let is_fresh = meta.is_none() && recovered.entries.iter().all(|entry| entry.term.get() <= 1);
         let config = NodeConfig {
             id: recovered.identity.member,
@@ -313,7 +357,7 @@ impl Host {
             node,
             identity: recovered.identity,
             log,
-            files: SnapshotFiles::new(snap_dir.clone(), placement, loaded.as_ref()),
+            files: SnapshotFiles::new(snap_dir.clone(), placement, files.as_ref()),
             snap: snap_dir,
             sync: None,
             file_work_running: false,

@@ -1,8 +1,10 @@
-//! The faults that make a rejoin dangerous: a second disk is lost, the lost disk returns, or a copy of a host starts.
+//! The faults that make a rejoin dangerous: a second disk is lost, the lost disk returns, or a copy of a host or an earlier one starts.
 //!
 //! They belong to [`FaultKind::DiskReplaced`]. A lost disk is a volume that wasn't mounted, so the simulator keeps it.
 
-use ringd_core::cluster::rejoin::Verdict;
+use std::time::Duration;
+
+use ringd_core::cluster::start::{self, Decision, Disk};
 use ringd_core::node::handshakes::PeerHandshake;
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::rejoin_notes::Generations;
@@ -22,6 +24,8 @@ const SECOND_LOSS_PPM: u32 = 300_000;
 const RETURN_PPM: u32 = 300_000;
 /// At how many of them a copy of a host starts.
 const COPY_PPM: u32 = 20_000;
+/// At how many of them a host boots with its disk from an earlier cluster.
+const EARLIER_CLUSTER_PPM: u32 = 10_000;
 
 pub(crate) struct LostDisks {
     rng: Rng,
@@ -89,10 +93,12 @@ impl Simulation {
     /// Called at each check of the operator.
     pub(crate) fn advance_lost_disks(&mut self) {
         if let Some((host, _)) = self.lost_disks.second.take_if(|(_, until)| *until <= self.now) {
-            self.kill(host);
+            // A process that waits isn't stopped, and has to find its disk by itself.
+            self.rejoins.strangers[usize::from(host)] = None;
             self.mount_old_disk(host);
             self.queue.plan(self.now, SimEvent::Start(host));
         }
+        self.meet_strangers();
         if !self.has_rejoin_faults() {
             return;
         }
@@ -104,6 +110,19 @@ impl Simulation {
         if self.lost_disks.rng.chance(COPY_PPM) {
             let host = self.lost_disks.rng.below(self.hosts.len() as u64) as HostId;
             self.start_copies(host);
+        }
+        if self.lost_disks.rng.chance(EARLIER_CLUSTER_PPM) {
+            self.boot_earlier_cluster();
+        }
+    }
+
+    /// Runs a founder with its disk from an earlier cluster for a while.
+    fn boot_earlier_cluster(&mut self) {
+        let host = self.lost_disks.rng.below(self.hosts.len() as u64) as HostId;
+        let (own, is_removed) = (&self.hosts[usize::from(host)], self.host_faults[usize::from(host)].removed);
+        if own.config.initial.len() > 1 && !is_removed && self.tolerates_data_loss() {
+            self.kill(host);
+            self.start_with_earlier_cluster(host);
         }
     }
 
@@ -146,8 +165,8 @@ impl Simulation {
         }
         self.note(host, format_args!("is copied"));
 
-        let wall = self.hosts[usize::from(host)].clock(self.now);
-        if let Verdict::Rejoin(..) = self.applicant(host, None).decide(&self.answers_for(host), &[], true, wall) {
+        let round = self.round(host, true, Vec::new(), Duration::MAX);
+        if let Decision::Rejoin(..) = start::decide(&Disk::Empty, &self.settings(host), &round) {
             self.fail(FailureClass::Correctness, format!("an empty copy of host {host} displaces it"));
         }
 

@@ -41,6 +41,10 @@ pub enum Mark {
     OldDirectory,
     /// A member has rejected the call of a copy of another one.
     RejectedCopy,
+    /// A founder without its disk has founded its cluster again.
+    SecondCluster,
+    /// A host has run with its disk from an earlier cluster.
+    EarlierCluster,
 }
 
 impl Simulation {

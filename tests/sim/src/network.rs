@@ -6,14 +6,11 @@
 
 use std::time::Duration;
 
-use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
-use ringd_core::cluster::membership::BOOTSTRAP_TERM;
 use ringd_core::cluster::silence::Silence;
 use ringd_core::event::{Install, Standing};
 use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
-use ringd_storage::ids::{MemberId, RaftIndex};
-use ringd_storage::log::format::Identity;
+use ringd_storage::ids::MemberId;
 
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SimEvent};
@@ -324,57 +321,5 @@ impl Simulation {
             self.note(host, format_args!("learns that the log of {member} ends at {end}"));
         }
         self.give_input(host, Input::PeerStanding { member, standing });
-    }
-
-    /// Whether a reachable member knows that this founding member has run before. Then its empty disk means that it has
-    /// lost its data (see `src/shell/boot/bootstrap.rs`).
-    pub(crate) fn is_known_founder(&self, host: HostId) -> bool {
-        let own = self.hosts[usize::from(host)].id;
-        let knows = |other: HostId| {
-            let process = self.hosts[usize::from(other)].process.as_ref();
-            process.and_then(|process| process.node.members().get(own)).is_some_and(|own| !own.client_urls.is_empty())
-        };
-        let reaches = |other: HostId| {
-            !self.network.is_cut(host, other) && !self.network.is_cut(other, host) && !self.is_paused(other)
-        };
-        (0..self.hosts.len() as HostId).any(|other| other != host && reaches(other) && knows(other))
-    }
-
-    /// Asks the other members whether a host with an empty disk bootstraps a cluster or joins theirs (see
-    /// `src/shell/boot/bootstrap.rs`).
-    ///
-    /// The flags of the host name the hosts that founded the cluster. Their addresses stay the same when their members
-    /// are replaced. If none of them has a member any more, the operator names the current members instead, as the
-    /// manual says.
-    pub(crate) fn ask_peers(&self, host: HostId) -> Decision {
-        let at = usize::from(host);
-        let founding = Identity { cluster: self.cluster, member: self.hosts[at].id };
-        let answer_of = |other: HostId| {
-            if self.network.is_cut(host, other) || self.network.is_cut(other, host) || self.is_paused(other) {
-                return ClusterReport::Missing;
-            }
-            let process = self.hosts[usize::from(other)].process.as_ref().map(|process| &process.node);
-            match process {
-                None if self.waits_to_bootstrap(other) => ClusterReport::NoLog(self.cluster),
-                None => ClusterReport::Missing,
-                Some(node) if node.standing(founding.member).last_index == RaftIndex::ZERO => {
-                    ClusterReport::NoLog(self.cluster)
-                }
-                Some(node) => ClusterReport::HasLog {
-                    cluster: self.cluster,
-                    your_id: node.members().get(founding.member).map(|own| own.id),
-                    had_election: node.term() > BOOTSTRAP_TERM,
-                },
-            }
-        };
-        let founders = self.hosts[at].config.initial.len();
-        let is_member = |other: &HostId| !self.host_faults[usize::from(*other)].removed;
-        let (mut peers_in_flags, others): (Vec<HostId>, Vec<HostId>) = (0..self.hosts.len() as HostId)
-            .filter(|other| *other != host)
-            .partition(|other| usize::from(*other) < founders);
-        if !peers_in_flags.iter().any(is_member) {
-            peers_in_flags = others.into_iter().filter(is_member).collect();
-        }
-        decide(founding, &peers_in_flags.into_iter().map(answer_of).collect::<Vec<_>>())
     }
 }

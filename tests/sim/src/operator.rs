@@ -115,7 +115,7 @@ impl Simulation {
         self.next_member += 1;
         self.host_faults[at].unused = true;
         self.hosts[at].disk.replace();
-        self.rejoins.applicants[at] = None;
+        self.starts.end(host);
         self.checkers.events.reset_host(host);
         self.hosts[at].id = MemberId::new(id);
         self.hosts[at].config = self.host_config(Vec::new());

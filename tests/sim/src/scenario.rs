@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringd_core::cluster::membership::{Member, MemberChange};
+use ringd_core::cluster::start::Backup;
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::node::admission::ClientWrite;
 use ringd_core::state::quota::{PrefixQuota, Quotas};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
-use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
+use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::memory::Surviving;
-use ringd_storage::log::rejoin_notes::Loss;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::{AlarmKind, KeyWrite, WriteMethod};
 
@@ -24,6 +24,7 @@ use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::DiskDamage;
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation, member};
+use crate::start::{StartFlags, name_of};
 use crate::v2_client::V2Response;
 
 /// The `slot` in the tokens of a scenario's requests.
@@ -193,6 +194,16 @@ fn quotas(words: &[String]) -> Result<Quotas, String> {
     })
 }
 
+fn start_flags(words: &[String]) -> Result<StartFlags, String> {
+    let has = |flag| words.iter().any(|word| word == flag);
+    let archive = option(words, "archive")
+        .map(number)
+        .transpose()?
+        .map(|end| Backup::Archive((Term::new(2), RaftIndex::new(end))));
+    let backup = archive.or_else(|| has("unreadable-backup").then_some(Backup::Unreadable));
+    Ok(StartFlags { is_forced: has("forced"), backup, is_renamed: has("renamed") })
+}
+
 fn expect_equal(found: &str, expected: Option<&str>) -> Result<(), String> {
     if found == expected.unwrap_or("ok") { Ok(()) } else { Err(format!("the answer is {found}")) }
 }
@@ -277,6 +288,11 @@ impl ScenarioRunner {
                 Ok(())
             }
             "settle" => self.settle(),
+            "decides" => {
+                let (at, wanted) = (usize::from(self.host(word(words, 1)?)?), word(words, 2)?);
+                let is_met = self.wait(|sim| sim.starts.decisions[at].map(name_of) == Some(wanted));
+                is_met.then_some(()).ok_or_else(|| format!("the last decision is {:?}", self.sim.starts.decisions[at]))
+            }
             "let" => {
                 let host = self.host(word(words, 2)?)?;
                 self.host_names.insert(word(words, 1)?.to_owned(), host);
@@ -567,6 +583,8 @@ impl ScenarioRunner {
                 sim.host_faults[at].manual_start = false;
                 sim.host_faults[at].start_rejected = false;
                 sim.hosts[at].config.may_skip_entries = words.iter().any(|word| word == "skipping");
+                sim.starts.flags[at] = start_flags(words)?;
+                (sim.starts.decisions[at], sim.starts.found_damage[at]) = (None, false);
                 sim.start(host);
             }
             "hold-syncs" => sim.host_faults[at].stuck_until = Nanos::MAX / 2,
@@ -594,7 +612,9 @@ impl ScenarioRunner {
                 sim.mount_old_disk(host).then_some(()).ok_or("the host has lost no disk")?;
                 sim.forget_promises(host);
             }
+            "pause" => sim.host_faults[at].paused_until = sim.now + duration(word(words, 2)?)?,
             "copy" => sim.start_copies(host),
+            "earlier-cluster" => sim.start_with_earlier_cluster(host),
             "clock" => sim.hosts[at].clock_offset += duration(word(words, 2)?)? as i64,
             "flip" => {
                 let disk = &mut sim.hosts[at].disk;
@@ -649,12 +669,13 @@ impl ScenarioRunner {
 }
 
 fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
+    let faults = &sim.host_faults[host];
+    if state == "disk-refused" {
+        return faults.start_rejected || sim.starts.found_damage[host];
+    }
+
     let Some(process) = &sim.hosts[host].process else {
-        let faults = &sim.host_faults[host];
-        let is_damaged = sim.rejoins.applicants[host].as_ref().is_some_and(|it| it.loss == Some(Loss::Damaged));
-        return state == "down"
-            || state == "disk-refused" && (faults.start_rejected || is_damaged)
-            || state == "removed" && faults.removed;
+        return state == "down" || state == "removed" && faults.removed;
     };
     match state {
         "leads" => process.node.is_leader(),

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use ringd_core::cluster::bootstrap::Decision;
 use ringd_core::cluster::membership::Member;
 use ringd_core::effects::Effects;
 use ringd_core::input::Input;
@@ -29,6 +28,7 @@ use crate::etcd::Replacement;
 use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::failover::Failovers;
 use crate::faults::HostFaults;
+use crate::handshakes::Rejoins;
 use crate::host::{Host, HostConfig, StartFailure};
 use crate::log_replay::VisibleState;
 use crate::lost_disks::LostDisks;
@@ -39,11 +39,11 @@ use crate::plan::{Feature, Plan};
 use crate::probes::Probes;
 use crate::progress::Progress;
 use crate::quotas::QuotaState;
-use crate::rejoin::{Rejoins, StartStep};
 use crate::rng::Rng;
 use crate::scenario::ScenarioInbox;
 use crate::sickness::Sickness;
 use crate::side_files::SideFiles;
+use crate::start::Starts;
 use crate::v2_client::{V2Client, V2Watcher};
 use crate::v3_client::{V3Client, V3ClientEvent};
 
@@ -55,8 +55,6 @@ pub const HOSTS_MAX: usize = 8;
 const SCAN_TICKS: u64 = 20;
 /// How many clocks in a million are an hour off, if clocks differ at all.
 const HOUR_OFF_PPM: u32 = 250_000;
-/// How long a host with an empty disk may rely on the information of the other members.
-const BOOTSTRAP_RESPONSE_TTL: Nanos = 100 * MILLI;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureClass {
@@ -107,6 +105,7 @@ pub struct Simulation {
     pub(crate) v3_clients: Vec<V3Client>,
     pub(crate) operator: Operator,
     pub(crate) rejoins: Rejoins,
+    pub(crate) starts: Starts,
     pub(crate) lost_disks: LostDisks,
     /// Set until all members of a cluster from etcd have taken over.
     pub(crate) replacement: Option<Replacement>,
@@ -192,6 +191,7 @@ impl Simulation {
             v3_clients: (0..config.v3_clients).map(|number| V3Client::of(&plan, number)).collect(),
             operator: Operator::new(seed, config.defragments),
             rejoins: Rejoins::new(!plan.has(Feature::NoRejoin)),
+            starts: Starts::new(seed),
             lost_disks: LostDisks::new(seed),
             replacement: config.replaces_etcd.then(|| Replacement::new(seed, config.members, config.fault_period)),
             secrets: Secrets::new(seed),
@@ -414,42 +414,33 @@ impl Simulation {
         if self.hosts[at].process.is_some() || self.host_faults[at].must_stay_down() || !self.choose_program(host) {
             return;
         }
-        let (mut founds, mut is_proven) = (!self.hosts[at].config.initial.is_empty(), false);
-        let is_empty = !ringd_storage::log::recover::holds_wal(&self.hosts[at].disk.wal).unwrap_or(true);
-        match self.apply_rejoin_rule(host, is_empty) {
-            StartStep::Usual => {}
-            StartStep::Join => founds = false,
-            StartStep::Wait => return,
-        }
-        if founds && is_empty && self.config.auto_bootstrap {
-            match self.bootstrap_decision(host) {
-                Some(decision) => {
-                    founds = decision == Decision::Bootstrap;
-                    is_proven = founds;
-                }
-                None => return,
-            }
-        } else if founds && is_empty && self.is_known_founder(host) {
-            self.note(host, format_args!("doesn't start: its disk is empty, but the cluster knows its member"));
-            self.host_faults[at].start_rejected = true;
-            if self.data_loss_host != Some(host) {
-                self.fail(
-                    FailureClass::Correctness,
-                    format!("host {host} was refused because of an empty disk, but has lost no data"),
-                );
-            }
+        if self.rejoins.strangers[at].is_some() {
             return;
         }
+
         let (seed, random) = (self.rng.bits(), self.rng.bits());
         let (cluster, now) = (self.cluster, self.now);
         if self.hosts[at].incarnation > 0 {
             self.hosts[at].config.format_level = FormatLevel::CURRENT;
         }
-        match self.hosts[at].start(cluster, now, founds, is_proven, seed, random) {
+
+        // A trial follows etcd's rules.
+        let started = match self.replacement {
+            Some(_) => self.hosts[at].start(cluster, now, false, false, seed, random),
+            None => match self.decide_start(host, random).transpose() {
+                Some(loaded) => loaded.and_then(|loaded| self.hosts[at].run(loaded, now, seed)),
+                None => return,
+            },
+        };
+
+        match started {
             Ok(()) => {
                 let notes = self.rejoin_notes(host);
                 let process = self.hosts[at].process.as_mut().expect("the process was started");
                 process.node.set_rejoin_notes(notes, self.rejoins.is_on);
+                if self.starts.flags[at].is_forced {
+                    process.node.set_forced();
+                }
                 process.node.set_hands_over_when_slow(!self.plan.has(Feature::NoHandover));
                 self.set_quotas(host);
                 self.set_takeover_policy(host);
@@ -461,39 +452,9 @@ impl Simulation {
             }
             Err(StartFailure::Refused(why)) => {
                 self.note(host, format_args!("recovery refuses the disk: {why}"));
-                if self.data_loss_host == Some(host) || self.host_faults[at].damage.is_some() {
-                    self.start_with_damage(host);
-                } else {
-                    self.fail(FailureClass::Correctness, format!("host {host} refuses its undamaged disk: {why}"));
-                }
+                self.fail(FailureClass::Correctness, format!("host {host} refuses its undamaged disk: {why}"));
             }
         }
-    }
-
-    /// Returns whether a host with an empty disk bootstraps a cluster or joins that of the other members. Without a
-    /// recent answer of the other members, asks them, plans another attempt to start the host, and returns `None`. So
-    /// the cluster may change between the answer and the start.
-    fn bootstrap_decision(&mut self, host: HostId) -> Option<Decision> {
-        let at = usize::from(host);
-        if let Some((since, Some(decision))) = self.host_faults[at].bootstrap_response
-            && self.now < since + BOOTSTRAP_RESPONSE_TTL
-        {
-            return Some(decision);
-        }
-        let decision = self.ask_peers(host);
-        self.note(host, format_args!("has an empty disk and asks the other members what to do: {decision:?}"));
-        self.host_faults[at].bootstrap_response =
-            Some((self.now, Some(decision).filter(|what| !matches!(what, Decision::Wait(_)))));
-        let again = self.now + self.rng.range(MILLI, BOOTSTRAP_RESPONSE_TTL / 2);
-        self.queue.plan(again, SimEvent::Start(host));
-        None
-    }
-
-    /// Whether the host has an empty disk, and has recently asked the other members whether to bootstrap a cluster.
-    pub(crate) fn waits_to_bootstrap(&self, host: HostId) -> bool {
-        let host_faults = &self.host_faults[usize::from(host)];
-        !host_faults.must_stay_down()
-            && host_faults.bootstrap_response.is_some_and(|(since, _)| self.now < since + BOOTSTRAP_RESPONSE_TTL)
     }
 
     fn after_start(&mut self, host: HostId) {

@@ -4,14 +4,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringd_storage::etcd::dir::EtcdDir;
+use ringd_storage::ids::MemberId;
 use ringd_storage::payload::origin::EtcdVersion;
 
 use super::refusals;
 use super::survey::Survey;
 use crate::config::server::Config;
 use crate::config::url::Url;
-use crate::shell::boot::identity::{ClusterFacts, FirstStart, ask};
-use crate::shell::boot::{StartError, bootstrap};
+use crate::shell::boot::identity::{AskError, ClusterFacts, ask};
+use crate::shell::boot::rounds::Rounds;
+use crate::shell::boot::{StartError, explain, survey};
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
 
@@ -31,7 +33,7 @@ pub struct EtcdCluster {
 ///
 /// # Errors
 /// The reason why there is no usable answer.
-pub async fn ask_cluster(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, String> {
+pub async fn ask_cluster(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, AskError> {
     let facts = ask(tls, url, limit).await?;
     let get = async |path, limit| {
         let response = transfer::limited(limit, http_client::request(tls, url, "GET", path, facts.cluster, &[])).await;
@@ -43,7 +45,8 @@ pub async fn ask_cluster(tls: &TlsContext, url: &Url, limit: Duration) -> Result
         return Ok(facts);
     }
 
-    let version = parse_version(&get("/version", ASK_LIMIT).await?.body).ok_or("it reports no version")?;
+    let version =
+        parse_version(&get("/version", ASK_LIMIT).await?.body).ok_or_else(|| "it reports no version".to_owned())?;
     let is_downgrading = get("/downgrade/enabled", OPTIONAL_ASK_LIMIT).await.is_ok_and(|answer| answer.body == b"true");
     Ok(ClusterFacts { etcd: Some(EtcdCluster { version, is_downgrading }), ..facts })
 }
@@ -56,13 +59,13 @@ fn parse_version(body: &[u8]) -> Option<EtcdVersion> {
 }
 
 /// Checks whether this member can join, before its directory is created.
-pub(super) fn check(config: &Config, first_start: &FirstStart) -> Result<(), StartError> {
-    let FirstStart { identity, members, etcd, .. } = first_start;
+pub(super) fn check(config: &Config, own: MemberId, facts: &ClusterFacts) -> Result<(), StartError> {
+    let ClusterFacts { members, etcd, .. } = facts;
     let etcd = etcd.expect("the cluster runs etcd");
 
     // etcd never sends entries again that a member has acknowledged.
-    if members.iter().any(|member| member.id == identity.member && !member.client_urls.is_empty()) {
-        return Err(StartError::Config(bootstrap::already_bootstrapped(config, identity.member, members)));
+    if members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
+        return Err(StartError::Config(explain::already_bootstrapped(config, own, members)));
     }
     let mut reasons = refusals::of_cluster(etcd.version, etcd.is_downgrading);
     reasons.extend(refusals::of_settings(config, true));
@@ -82,7 +85,16 @@ pub(super) async fn resume(
         return None;
     }
 
-    bootstrap::find_cluster(config, tls).await.ok().filter(|facts| facts.cluster == etcd.identity.cluster)
+    let mut rounds = Rounds::begin();
+    loop {
+        let answers = survey::Survey::take(config, tls, Vec::new(), rounds.ask_limit()).await;
+        if answers.newest_list().is_some() || answers.configured().next().is_none() {
+            return answers.newest_list().filter(|facts| facts.cluster == etcd.identity.cluster).cloned();
+        }
+
+        rounds.warn(explain::no_list(&answers), "");
+        rounds.pause().await;
+    }
 }
 
 /// Explains why a member that has founded a cluster waits, if one of the others at `urls` has started etcd since then.

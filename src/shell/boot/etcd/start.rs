@@ -24,10 +24,10 @@ use crate::config::server::Config;
 use crate::core::cluster::bootstrap::append_alone;
 use crate::core::input::Input;
 use crate::core::node::Node;
-use crate::shell::boot::identity::FirstStart;
+use crate::shell::boot::identity::ClusterFacts;
 use crate::shell::boot::load::LoadProgress;
 use crate::shell::boot::open::{Opened, Resources};
-use crate::shell::boot::{StartError, restart, role};
+use crate::shell::boot::{StartError, role, start};
 use crate::shell::host::clock;
 use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::net::tls::files::TlsContext;
@@ -39,16 +39,16 @@ use crate::shell::net::tls::files::TlsContext;
 pub async fn open_node(
     config: &Config,
     tls: &Rc<TlsContext>,
-    joining: Option<FirstStart>,
+    joining: Option<(Identity, ClusterFacts)>,
     on_progress: impl Fn(LoadProgress),
 ) -> Result<Opened, StartError> {
-    joining.iter().try_for_each(|first_start| join::check(config, first_start))?;
-    let (mut etcd, mut survey) = read(config, joining.as_ref().map(|first| first.identity), &on_progress).await?;
+    joining.iter().try_for_each(|(own, facts)| join::check(config, own.member, facts))?;
+    let (mut etcd, mut survey) = read(config, joining.as_ref().map(|(own, _)| *own), &on_progress).await?;
     let releases = releases::ask(tls, etcd.identity.cluster, &survey).await;
     check(config, tls, &etcd, &survey, releases).await?;
 
     let (initial_members, cluster) = match joining {
-        Some(first_start) => (first_start.members, first_start.etcd),
+        Some((_, facts)) => (facts.members, facts.etcd),
         None => {
             join::resume(config, tls, &etcd, &survey).await.map(|facts| (facts.members, facts.etcd)).unwrap_or_default()
         }
@@ -132,11 +132,7 @@ async fn check(
     let facts = refusals::facts(config, survey, &space, MemoryBudget::size_of(config), releases.running);
     refusals::check([refusals::of_directory(config, survey), refusals::of_facts(config, survey, &facts)].concat())?;
 
-    restart::check_copy(config, tls, etcd.identity, &survey.logged, |_| ()).await?;
-    if config.force_new_cluster {
-        restart::check_forced_start(config, tls, etcd.identity, &survey.logged).await?;
-    }
-    Ok(())
+    start::check_log(config, tls, etcd.identity, &survey.logged).await
 }
 
 /// Tells the node what this member has found out before its restart, and updates these notes.

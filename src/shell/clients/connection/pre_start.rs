@@ -6,14 +6,17 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Duration;
 
-use futures_lite::future::or;
+use futures_lite::future::{or, pending};
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
 use glommio::sync::Semaphore;
+use glommio::timer::Timer;
 
 use super::engine::Engine;
 use crate::api::router::{Method, Route, Routed, route};
 use crate::api::{admin, health};
+use crate::metrics;
 use crate::shell::host::clock;
 use crate::shell::net::callers::Callers;
 use crate::shell::net::headers::DateHeader;
@@ -34,6 +37,9 @@ const READ_BYTES: usize = 4 << 10;
 const HELD_BYTES_MAX: usize = READ_BYTES;
 /// A listener keeps one connection for this much memory of the process. With TLS, the connections take up to a tenth.
 const MEMORY_PER_CONNECTION: u64 = 512 << 10;
+
+/// How often a held request is examined again, because a member that waits answers more than one that is about to start.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Serves connections until the node has started.
 pub struct PreStart {
@@ -81,6 +87,10 @@ impl PreStart {
 
     /// Describes the current step of the start.
     fn current_step(&self) -> String {
+        if let Some(wait) = &*self.callers.wait.borrow() {
+            return wait.text.clone();
+        }
+
         match self.progress.get() {
             None => "this member asks the others about the cluster, or begins to read its data".to_owned(),
             Some((read, of)) if read < of => {
@@ -111,7 +121,14 @@ impl PreStart {
             }
 
             let opened = async {
-                let _ = self.opening.acquire(1).await;
+                let began_to_wait = async {
+                    // Each repetition would count as another call of a member.
+                    if audience == Audience::Members {
+                        pending::<()>().await;
+                    }
+                    Timer::new(RECHECK_EVERY).await;
+                };
+                or(async { drop(self.opening.acquire(1).await) }, began_to_wait).await;
                 Ok::<_, io::Error>(None)
             };
 
@@ -195,6 +212,13 @@ impl PreStart {
             }
             (Route::Readyz(_), _) => probe(Err(self.current_step())),
             (Route::Health, _) => (503, health::health(Some("RAFT NO LEADER")).into_bytes()),
+            (Route::Metrics, _) if audience != Audience::Members => {
+                let reason = self.callers.wait.borrow().as_ref()?.reason;
+                append_response(&mut out, &head(200, metrics::CONTENT_TYPE), |out| {
+                    metrics::table::render_waiting(out, reason)
+                });
+                return Some(out);
+            }
             // The version of a trial is in etcd's files. Clients wait for it, because they may ask only once.
             (Route::Version, _) if audience == Audience::Clients && self.replaces_etcd.get() => return None,
             (Route::Version, _) if audience != Audience::Monitors => {

@@ -44,8 +44,8 @@ impl Detection {
 
         match mutation {
             Mutation::AnswerBeforeSync => seed(
-                4,
-                "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth",
+                204,
+                "comparisons,few-layers,no-index,quota,short-turns,values-on-disk,growth,small-disks",
                 "showed client",
             ),
             Mutation::SkipFollowerSync => {
@@ -56,9 +56,11 @@ impl Detection {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
             Mutation::ReadWithoutRound => seed(6, MANY_FEATURES, "is not linearizable"),
-            Mutation::ForgetRefresh => {
-                seed(17, "archive,auto-bootstrap,comparisons,few-events,short-log", "gives another state")
-            }
+            Mutation::ForgetRefresh => seed(
+                47,
+                "archive,few-events,no-handover,prefix-quotas,short-log,short-turns,small-memory,small-disks",
+                "gives another state",
+            ),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(1, "small-disks", "has two events"),
             Mutation::VoteAfterForgetting => {
@@ -82,8 +84,8 @@ impl Detection {
             ),
             Mutation::RenewWithoutRound => Self {
                 run: Run::Seed(
-                    19,
-                    "comparisons,few-layers,follower-limit,no-rejoin,short-history,small-disks",
+                    100,
+                    "comparisons,no-index,short-history,short-turns,values-on-disk",
                     !(1 << FaultKind::Pause.index()),
                 ),
                 text: "a later answer to a client promised",
@@ -135,8 +137,8 @@ impl Detection {
                 "refuses a write for lack of space",
             ),
             ProgressMutation::CountAbsentMembers => (
-                514,
-                "few-events,follower-limit,prefix-quotas,short-history,small-member,values-on-disk,erasures,slow-member,small-disks",
+                132,
+                "few-events,few-layers,no-index,small-member,values-on-disk,slow-member,small-disks",
                 "although the quorum needs it",
             ),
             ProgressMutation::HandOverDuringCatchUp => {
@@ -159,6 +161,9 @@ impl Detection {
             RejoinMutation::NeedNoMajority => ("two_of_three_members_do_not_rejoin", "expect l down"),
             RejoinMutation::AcceptOldDirectory => ("old_directory_does_not_vote", " votes in term "),
             RejoinMutation::AcceptCopy => ("copies_do_not_displace_a_member", " displaces it "),
+            RejoinMutation::AcceptOtherHistory => {
+                ("host_of_an_earlier_cluster_changes_nothing", "with another history")
+            }
         };
         Self { run: Run::Scenario(REJOINS, name), text }
     }

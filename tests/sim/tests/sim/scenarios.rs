@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use ringsim::scenario::Scenario;
+use ringsim::start::DECISIONS;
 
 fn run(file: &str) -> Result<(), String> {
     Scenario::parse_file(file).iter().try_for_each(Scenario::run)
@@ -24,6 +25,14 @@ fn all_scenarios_succeed() {
     }
     assert!(count >= 70, "only {count} scenarios in {}", folder.display());
     assert!(failed.is_empty(), "{} of {count}:\n{}", failed.len(), failed.join("\n"));
+}
+
+#[test]
+fn scenarios_reach_each_decision_of_a_start() {
+    let steps = include_str!("../../scenarios/starts.scenario").lines().filter(|line| line.starts_with("decides "));
+    let reached: Vec<_> = steps.filter_map(|step| step.split(' ').nth(2)).collect();
+    let missing: Vec<_> = DECISIONS.iter().filter(|decision| !reached.contains(decision)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]

@@ -25,10 +25,12 @@ const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 20
 /// The condition without which a run can't find a mutation or reach a mark.
 type Condition = fn(&Plan) -> bool;
 
-const MARK_SEARCHES: [(Mark, Range<u64>, Condition); 11] = [
+const MARK_SEARCHES: [(Mark, Range<u64>, Condition); 13] = [
     (Mark::TwoLostDisks, SEEDS, loses_disks),
     (Mark::OldDirectory, SEEDS, loses_disks),
     (Mark::RejectedCopy, SEEDS, loses_disks),
+    (Mark::EarlierCluster, SEEDS, loses_disks),
+    (Mark::SecondCluster, SEEDS, |plan| plan.has_fault(FaultKind::DiskReplaced)),
     (Mark::Upgrade, SEEDS, |plan| plan.has(Feature::Upgrade)),
     (Mark::Erasure, SEEDS, |plan| plan.has(Feature::Erasures)),
     (Mark::FullMemory, SEEDS, |plan| plan.has(Feature::SmallMemory)),
@@ -44,12 +46,12 @@ fn seeds(mutation: Mutation) -> Option<Range<u64>> {
     Some(match mutation {
         Mutation::ApplyTwice => 1..21,
         Mutation::DropHardState | Mutation::ForgetRefresh => 1..51,
-        Mutation::AnswerBeforeSync
-        | Mutation::ForgetRemoval
-        | Mutation::ForgetBase
-        | Mutation::ExpireLeaseByWallClock => 1..201,
+        Mutation::ForgetRemoval | Mutation::ForgetBase | Mutation::ExpireLeaseByWallClock => 1..201,
         Mutation::ReadWithoutRound | Mutation::NameBeforeSync | Mutation::RetireEarly => 1..401,
-        Mutation::RenewWithoutRound | Mutation::SkipFollowerSync | Mutation::VoteAfterForgetting => SEEDS,
+        Mutation::AnswerBeforeSync
+        | Mutation::RenewWithoutRound
+        | Mutation::SkipFollowerSync
+        | Mutation::VoteAfterForgetting => SEEDS,
         Mutation::SkipExchange | Mutation::MirrorNoVote | Mutation::SendAllToEtcd | Mutation::TakeOverAtHandover => {
             TAKEOVER_SEEDS
         }

@@ -2,7 +2,7 @@
 //!
 //! Each run names its features, so that a new feature doesn't change it.
 
-use ringsim::config::{FAULT_KINDS, FIRST_TAKEOVER_SEED};
+use ringsim::config::{FAULT_KINDS, FIRST_TAKEOVER_SEED, RunConfig};
 use ringsim::marks::Mark;
 use ringsim::plan::{Feature, Plan};
 use ringsim::run::{RunOutcome, run, run_plan};
@@ -12,7 +12,7 @@ type FixedRun = (u64, &'static str, &'static [Mark]);
 
 const UPGRADE: &str = "no-rejoin,short-turns,small-member,values-on-disk,defragments,upgrade";
 
-const RUNS: [FixedRun; 9] = [
+const RUNS: [FixedRun; 12] = [
     (4, "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth", &[]),
     (
         6,
@@ -21,11 +21,26 @@ const RUNS: [FixedRun; 9] = [
         &[Mark::Erasure, Mark::FullQuota, Mark::FullPrefix, Mark::CrashDuringSickness],
     ),
     (13, "few-layers,prefix-quotas,short-history,small-memory", &[Mark::FullMemory]),
-    (17, "archive,auto-bootstrap,comparisons,few-events,short-log", &[Mark::OldDirectory, Mark::RejectedCopy]),
-    (26, "few-events,prefix-quotas,slow-readers", &[Mark::TwoLostDisks]),
+    (
+        17,
+        "archive,auto-bootstrap,comparisons,few-events,short-log",
+        &[Mark::OldDirectory, Mark::RejectedCopy, Mark::TwoLostDisks],
+    ),
+    (3, "few-events,prefix-quotas,slow-readers", &[]),
+    (
+        28,
+        "archive,few-layers,no-index,prefix-quotas,quota,short-turns,small-member,small-disks",
+        &[Mark::EarlierCluster],
+    ),
+    (
+        312,
+        "archive,comparisons,few-events,follower-limit,no-index,short-history,short-log,defragments",
+        &[Mark::SecondCluster],
+    ),
     (24, "short-log,values-on-disk", &[]),
-    // From format levels 1, 2 and 6.
+    // From format levels 1, 2, 6 and 7.
     (7, UPGRADE, &[Mark::Upgrade]),
+    (19, UPGRADE, &[Mark::Upgrade]),
     (12, UPGRADE, &[Mark::Upgrade]),
     (9, UPGRADE, &[Mark::Upgrade]),
 ];
@@ -69,6 +84,13 @@ fn fixed_seeds_have_every_feature() {
     let plans = RUNS.map(|(seed, features, _)| Plan::parse(seed, features).unwrap());
     let missing: Vec<_> = Feature::all().filter(|feature| plans.iter().all(|plan| !plan.has(*feature))).collect();
     assert_eq!(missing, [Feature::Measured], "`sickness.rs` has the measured runs");
+}
+
+#[test]
+fn fixed_seeds_upgrade_from_each_level() {
+    let levels =
+        RUNS.map(|(seed, features, _)| RunConfig::of(&Plan::parse(seed, features).unwrap()).format_level.get());
+    assert!([1, 2, 6, 7].iter().all(|level| levels.contains(level)), "{levels:?}");
 }
 
 #[test]

@@ -71,6 +71,13 @@ pub fn scrape(front: &Frontend) -> Scrape {
         history_bytes: front.member.disk.history_bytes(),
         history_limit_bytes: front.member.disk.history_bytes_max(),
         state_differs: node.state_differs(),
+        foreign_peers: front
+            .member
+            .peers
+            .all()
+            .iter()
+            .filter(|peer| peer.is_foreign.get() && !peer.is_connected())
+            .count() as u64,
         rejoins: generation.rejoins,
         last_rejoin_seconds: generation.at.get() / 1_000_000_000,
         store_bytes: node.quota_bytes(),

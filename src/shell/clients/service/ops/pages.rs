@@ -33,7 +33,7 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
     let of_cluster = ResponseHead { cluster_id: Some(responder.cluster_id()), ..json };
     let peer_lines = || {
         let info = node.process_info(node.config().id, None);
-        let start = StartHeaders { token: Some(front.cluster_token), has_peers: info.is_rejoining, archive_end: None };
+        let start = StartHeaders { token: Some(front.cluster_token), has_run: info.is_rejoining, archive_end: None };
         start.render() + &render_process_info(&info)
     };
     match route {
