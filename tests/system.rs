@@ -27,15 +27,18 @@ pub mod cluster {
     mod failover;
     mod faults;
     mod forged;
+    mod histories;
     mod impostor;
     mod locks;
     mod long_values;
     mod membership;
+    mod mounts;
     mod old_damage;
     mod outages;
     mod permissions;
     mod planted;
     mod rejoin;
+    mod restore_flag;
     mod rounds;
     mod slow_member;
     mod startup;
