@@ -8,6 +8,7 @@ use super::swarm::steps::Step::{self, *};
 
 const FAULTS: &[Step] = &[Kill, Pause, Isolate, Stop, CutLink, KillAll, MoveLeader, IsolateAll];
 const REPAIRS: &[Step] = &[Pause, WipeDisk, Erase, DamageDisk, FlipBits, RollBackDisk, Defragment];
+const STARTS: &[Step] = &[LateMount, MisreadDisk, SlowStart, WipeMajority, EarlierHost, LeftoverRestore];
 const MEMBERS: &[Step] = &[AddMember, ChangeUsers, AddMember, SaveSnapshot, RemoveMember, AddMember, RestoreArchive];
 const RESOURCES: &[Step] =
     &[FreezeDisk, SlowLink, FillDisk, ForgetConnections, FillQuota, CopyDirectory, ChangeSettings, ForceNewCluster];
@@ -38,6 +39,11 @@ fn with_lost_disks_and_frequent_snapshots() {
 }
 
 #[test]
+fn with_late_volumes_and_other_histories() {
+    run(&plain(STARTS));
+}
+
+#[test]
 fn with_changes_of_members_and_auth() {
     let flags = &["--strict-reconfig-check=false"];
     run(&Plan { voters: 1, profile: Profile::Kubeadm, has_auth: true, flags, ..plain(MEMBERS) });
@@ -55,7 +61,7 @@ fn with_etcd() {
 
 #[test]
 fn each_step_is_in_a_fixed_round() {
-    let fixed = [FAULTS, REPAIRS, MEMBERS, RESOURCES, TRIAL].concat();
+    let fixed = [FAULTS, REPAIRS, STARTS, MEMBERS, RESOURCES, TRIAL].concat();
     for step in Step::ALL.iter().filter(|step| step.needs() != Needs::LastRelease) {
         assert!(fixed.contains(step), "add {step:?} to a round");
     }

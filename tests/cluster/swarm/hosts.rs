@@ -253,6 +253,14 @@ impl Hosts {
         self.spawn(member, command, flags);
     }
 
+    /// The command of a founder that leaves the files of the host's member alone.
+    pub fn command_of_stranger(&self, host: usize, initial: &str) -> Command {
+        let is_kept = |flag: &String| !flag.starts_with("--ringd-archive-") && !flag.starts_with("--ringd-rejoin");
+        let mut command = self.cluster.command(host, initial);
+        command.args(&self.tls_flags).args(self.settings(host).into_iter().filter(is_kept));
+        command
+    }
+
     fn spawn(&mut self, member: usize, mut command: Command, flags: Vec<String>) {
         let host = &mut self.hosts[member];
         let node = &mut self.cluster.nodes[member];

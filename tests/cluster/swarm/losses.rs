@@ -1,18 +1,21 @@
 //! Steps in which a member loses its data, and rejoins without further help.
 //!
-//! Only one member at a time lacks its data. The steps leave out the starts that fail for known reasons: a member without data that
-//! names only itself, or that would found a restored cluster again.
+//! Only one member at a time lacks its data.
 
 use std::fs;
 use std::path::Path;
 
+use ringd_storage::dir::datadir::{LOCK_NAME, is_locked};
 use ringd_storage::log::format::parse_segment_name;
 use ringd_storage::snapshot::TRAILER_BYTES;
-use ringd_testkit::flip_bit;
+use ringd_testkit::{flip_bit, wait_until};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use super::faults::Fault;
+use super::hosts::Program;
 use super::operator::Operator;
 use super::record::Cause;
-use crate::cluster::common::needed_byte;
+use crate::cluster::common::{SIGTERM, needed_byte};
 
 /// The extension of a directory from before a rejoin.
 const OLD: &str = "old";
@@ -22,6 +25,68 @@ impl Operator {
     pub fn wipe_disk(&mut self) -> Option<()> {
         let member = self.lose_data(|_, _| true)?;
         self.move_aside(member);
+        Some(())
+    }
+
+    /// Like [`Operator::wipe_disk`], for a member that can rejoin.
+    pub fn wipe(&mut self, member: usize) {
+        self.lose_data(|_, other| other == member).expect("the member can rejoin");
+        self.move_aside(member);
+    }
+
+    /// Starts a member without its volumes, and mounts them while it starts, rejoins or serves.
+    pub fn mount_late(&mut self) -> Option<()> {
+        self.wait_for_data(&self.hosts.members());
+        let member = self.lose_data(|operator, member| operator.hosts.hosts[member].program == Program::Ringd)?;
+        self.hosts.record.causes.extend([(Cause::OldDirectory, member), (Cause::LateMount, member)]);
+        self.move_aside(member);
+        self.end(|fault| matches!(fault, Fault::Down(down) if *down == member));
+
+        let lock = self.hosts.data_dir(member).join("member").join(LOCK_NAME);
+        let wal_dir = self.hosts.hosts[member].wal_dir.clone().unwrap_or_else(|| lock.with_file_name("wal"));
+        self.insist("the start", |_| (lock.with_file_name("snap").exists() && wal_dir.exists()).then_some(()));
+        if self.random.one_in(2) {
+            self.wait_for_data(&[member]);
+        }
+
+        // An exchange stands for a mount: the open files stay in the covered directory.
+        self.note(&format!("  the volumes of m{member} are mounted"));
+        for directory in self.hosts.directories(member) {
+            renameat_with(CWD, &directory, CWD, directory.with_extension(OLD), RenameFlags::EXCHANGE)
+                .expect("an exchange");
+        }
+
+        self.insist("the move to the volumes", |_| is_locked(&lock).then_some(()));
+        self.hosts.directories(member).iter().for_each(|directory| remove(&directory.with_extension(OLD)));
+        self.hosts.hosts[member].has_data = false;
+        Some(())
+    }
+
+    /// Lets a member read wrong bytes for a while, when the quorum needs it and it can't rejoin.
+    pub fn misread_disk(&mut self) -> Option<()> {
+        let member = self.target(|operator, member| {
+            let host = &operator.hosts.hosts[member];
+            !operator.hosts.is_trial
+                && operator.hosts.rejoins(member)
+                && host.program == Program::Ringd
+                && !host.was_damaged
+        })?;
+        let others = Some(self.others(member)).filter(|others| matches!(others.len(), 2 | 4))?;
+        self.recover();
+        for &stopped in others[..others.len() / 2].iter().chain([&member]) {
+            self.take_down(stopped, SIGTERM);
+            self.wait_for_exit(stopped);
+        }
+
+        let wal_dir =
+            self.hosts.hosts[member].wal_dir.clone().unwrap_or_else(|| self.hosts.data_dir(member).join("member/wal"));
+        let flip_headers = || damage_files(&wal_dir, |name| parse_segment_name(name).is_some(), |_| 0);
+        flip_headers();
+        self.end(|fault| matches!(fault, Fault::Down(down) if *down == member));
+        self.hosts.cluster.wait_for_log(member, "is damaged");
+
+        flip_headers();
+        wait_until("the member to read its files again", || self.hosts.probe(member));
         Some(())
     }
 

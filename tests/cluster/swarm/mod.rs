@@ -29,6 +29,7 @@ mod relay;
 mod restores;
 pub mod round;
 pub mod steps;
+mod strangers;
 pub mod unrecorded;
 pub mod watchers;
 pub mod workload;

@@ -20,6 +20,8 @@ pub enum Cause {
     Removal,
     /// Ends with the first process that serves, which has replaced the directory.
     OldDirectory,
+    /// A mount has covered the directory of a running process.
+    LateMount,
     FullDisk,
 }
 
@@ -31,6 +33,7 @@ const EXPLAINED: &[(Cause, &str)] = &[
     // An old directory doesn't touch the archive of its successor, and only other members can tell that it is old.
     (Cause::OldDirectory, "it has a log that this member doesn't continue"),
     (Cause::OldDirectory, "is incomplete; keep the data directory"),
+    (Cause::LateMount, "no longer leads to the files that this member has open"),
     (Cause::FullDisk, "writes are rejected before the log runs out of space"),
     (Cause::FullDisk, "there is only disk space for snapshots of"),
     (Cause::FullDisk, "doesn't fit on this member's disk"),

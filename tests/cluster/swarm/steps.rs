@@ -63,6 +63,12 @@ steps! {
     WipeDisk: wipe_disk, Nothing;
     DamageDisk: damage_disk, Nothing;
     RollBackDisk: roll_back_disk, Nothing;
+    LateMount: mount_late, Nothing;
+    MisreadDisk: misread_disk, Nothing;
+    SlowStart: slow_start, Nothing;
+    WipeMajority: wipe_majority, Nothing;
+    EarlierHost: earlier_host, Nothing;
+    LeftoverRestore: leftover_restore, Archives;
     RemoveMember: remove_member, Nothing;
     AddMember: add_member, Nothing;
     MoveLeader: move_leader, Nothing;
