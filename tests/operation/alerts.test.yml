@@ -220,6 +220,19 @@ tests:
         eval_time: 80m
         exp_samples: []
 
+  - name: a foreign peer and a displaced directory
+    interval: 1m
+    input_series:
+      - {series: 'ringd_foreign_peers{job="kv", instance="a"}', values: '0 2x59'}
+      - {series: 'ringd_directory_displaced{job="kv", instance="b"}', values: '0 1x59'}
+      - {series: 'ringd_directory_displaced{job="kv", instance="c"}', values: '0x29 1 0x29'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="RingdForeignPeer", instance="a"}', value: 1}
+          - {labels: '{alertname="RingdDirectoryDisplaced", instance="b"}', value: 1}
+
   - name: no state has a majority
     interval: 1m
     input_series:

@@ -142,6 +142,24 @@ groups:
           summary: The member {{ $labels.instance }} has lost its data, and has rejoined.
           description: Its log names the cause. Check its disk, and that its volume is mounted. See operating.md in the manual.
 
+      - alert: RingdForeignPeer
+        expr: ringd_foreign_peers > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A peer of {{ $labels.instance }} belongs to another cluster, or has another history.
+          description: >-
+            The members exchange nothing. Decide which data is right, stop the members with the other data, and move their directories
+            aside. See quorum.md in the manual.
+
+      - alert: RingdDirectoryDisplaced
+        expr: ringd_directory_displaced == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The next start of {{ $labels.instance }} won't find the files that it writes.
+          description: Its directory was covered by a mount, moved or removed. Undo that, or save a snapshot. See operating.md in the manual.
+
       - alert: RingdStateDiffered
         expr: ringd_state_differs == 1 or increase(ringd_state_differences_total[1h]) > 0
         labels: {severity: critical}
