@@ -77,7 +77,7 @@ pub fn with_history(directory: &MemoryMedium) -> MemoryMedium {
 }
 
 /// The snapshot of a disk, the entries after it, the term and the vote.
-pub type Recoverable = (Option<SnapshotMarker>, Vec<Entry>, Term, MemberId);
+pub(crate) type Recoverable = (Option<SnapshotMarker>, Vec<Entry>, Term, MemberId);
 
 #[derive(Default)]
 pub struct SimDisk {
@@ -183,17 +183,23 @@ impl SimDisk {
     }
 
     /// What a start would recover, unless it would refuse the disk.
-    pub fn recoverable(&self) -> Option<Recoverable> {
+    pub(crate) fn recoverable(&self) -> Option<Recoverable> {
         let Contents { snapshot, entries, hard_state, .. } = contents(&self.wal, &self.snap).ok()?;
         Some((snapshot.map(|(meta, _)| meta.marker), entries, hard_state.term, hard_state.vote))
     }
 
     /// Whether recovery names damage in the log, and still has exactly what it had from the `intact` disk.
-    pub fn reports_damage_and_has(&self, intact: Option<Recoverable>) -> bool {
+    pub(crate) fn reports_damage_and_has(&self, intact: Option<Recoverable>) -> bool {
+        let (Some(mut intact), Some(found)) = (intact, self.recoverable()) else { return false };
+
+        // A power cut may have left a snapshot without its marker, which a hole at that place makes usable.
+        let is_last = |entry: &Entry| found.0 == Some(SnapshotMarker { index: entry.index, term: entry.term });
+        if let Some(last) = intact.1.iter().position(is_last) {
+            (intact.0, intact.1) = (found.0, intact.1.split_off(last + 1));
+        }
+
         let skipped = DamageList::default();
-        inspect_listing(&self.wal, &self.snap, &skipped).is_ok()
-            && !skipped.is_empty()
-            && intact.is_some_and(|intact| self.recoverable() == Some(intact))
+        inspect_listing(&self.wal, &self.snap, &skipped).is_ok() && !skipped.is_empty() && found == intact
     }
 
     pub fn newest_segment(&self) -> Option<String> {
