@@ -6,7 +6,9 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::wait_until;
 
 use super::common::{SIGCONT, SIGSTOP};
-use super::rejoin::{VOTES_AGAIN, copy, grow, has, path, put, start, start_in_order, three, three_with_secret};
+use super::rejoin::{
+    VOTES_AGAIN, copy, grow, has, path, put, start, start_in_order, three, three_with_secret, with_key,
+};
 
 const OTHER_HISTORY: &str = "it has the same cluster ID, but another history";
 
@@ -38,7 +40,9 @@ fn a_wiped_majority_does_not_overwrite_the_only_copy() {
 
 #[test]
 fn a_wiped_majority_waits_for_a_peer_that_does_not_answer() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &["--peer-auto-tls"]).with_elections();
+    cluster.nodes.iter_mut().for_each(|node| node.use_https_for_peers());
+    let mut cluster = with_key(cluster.started());
     cluster.signal(2, SIGSTOP);
     (0..2).for_each(|member| cluster.destroy(member));
     (0..2).for_each(|member| start(&mut cluster, member));

@@ -105,8 +105,7 @@ impl From<String> for AskError {
 pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, AskError> {
     let is_connected = Cell::new(false);
     let exchange = async {
-        let mut stream = dial::reach(tls, url).await?;
-        is_connected.set(true);
+        let mut stream = dial::reach_reporting(tls, url, dial::CONNECT_LIMIT, || is_connected.set(true)).await?;
         http_client::get_on(&mut stream, url, "/members").await
     };
     let failure = |error: io::Error| AskError {

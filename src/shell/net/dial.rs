@@ -36,7 +36,21 @@ pub async fn reach(tls: &TlsContext, url: &Url) -> io::Result<Stream> {
 /// # Errors
 /// See [`reach`].
 pub async fn reach_within(tls: &TlsContext, url: &Url, limit: Duration) -> io::Result<Stream> {
+    reach_reporting(tls, url, limit, || ()).await
+}
+
+/// Like [`reach_within`], and calls `on_accept` before the TLS handshake, in which a process that hangs doesn't answer.
+///
+/// # Errors
+/// See [`reach`].
+pub async fn reach_reporting(
+    tls: &TlsContext,
+    url: &Url,
+    limit: Duration,
+    on_accept: impl FnOnce(),
+) -> io::Result<Stream> {
     let socket = connect_socket_from(tls.local_address(), url, limit).await?;
+    on_accept();
     if url.is_secure() { tls::handshake::dial(tls, url, socket).await } else { Ok(Stream::Plain(socket)) }
 }
 

@@ -180,8 +180,8 @@ pub async fn open(
 
     let is_connected = Cell::new(false);
     let exchange = async {
-        let mut stream = dial::reach(&streams.tls, url).await?;
-        is_connected.set(true);
+        let mut stream =
+            dial::reach_reporting(&streams.tls, url, dial::CONNECT_LIMIT, || is_connected.set(true)).await?;
         let mut bytes = Vec::new();
         render_request_with(&mut bytes, &url.host_port(), &sent, &admission::process_info_lines(streams, to));
         transfer::send(&mut stream, &bytes).await?;
