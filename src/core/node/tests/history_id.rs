@@ -35,6 +35,9 @@ fn founded_again() -> TestCluster {
 fn founded() -> TestCluster {
     let mut cluster = TestCluster::with_leader(3);
     cluster.tick(2);
+    // The logs record the commit of the ID with the next entry.
+    cluster.put(0, 1, "/a", "1", None);
+    cluster.run();
     cluster
 }
 
@@ -119,8 +122,6 @@ fn a_cluster_of_0_5_0_gets_its_id_with_the_last_upgrade() {
 #[test]
 fn the_id_is_known_before_the_replay_and_is_in_snapshots() {
     let mut cluster = founded();
-    cluster.put(0, 1, "/a", "1", None);
-    cluster.run();
     assert_eq!(start(config(1), &cluster.disks[0], cluster.now).history_claim(), cluster.nodes[0].history_claim());
 
     let mut loader = StateLoader::new(&StoreOptions::default());
