@@ -430,8 +430,31 @@ fn a_join_continues_after_a_crash_with_the_new_log() {
     Wal::create(wal_dir, identity, options).expect("a log");
 
     start(&mut cluster, 2);
-    let line = cluster.wait_for_log(2, "lacks the log");
-    assert!(!line.contains("has never run") && has(&cluster, 2, "old"), "{line}");
+    cluster.wait_for_log(2, "lacks the log");
+    assert!(has(&cluster, 2, "old"));
+}
+
+#[test]
+fn a_damaged_member_that_its_cluster_has_never_seen_rejoins_and_keeps_its_files() {
+    let mut cluster = three(&[]);
+    put(&cluster, 2, "only-copy");
+    damage_log(&mut cluster, 2);
+    (0..2).for_each(|member| cluster.destroy(member));
+    (0..2).for_each(|member| start(&mut cluster, member));
+    put(&cluster, 0, "new");
+
+    start(&mut cluster, 2);
+    assert!(has(&cluster, 2, "new"));
+    assert_keeps(&cluster, 2, "only-copy");
+}
+
+/// Checks that the old log of a member has a write, and won't be deleted.
+fn assert_keeps(cluster: &Cluster, member: usize, key: &str) {
+    let line = cluster.wait_for_log(member, "moved the old files");
+    assert!(line.contains("they stay until you move them"), "{line}");
+
+    let has_write = |segment| String::from_utf8_lossy(&fs::read(segment).expect("a segment")).contains(key);
+    assert!(files(&path(cluster, member, "removed-1/wal"), "wal").into_iter().any(has_write));
 }
 
 #[test]
@@ -445,12 +468,8 @@ fn a_member_keeps_the_writes_that_a_forced_start_has_left_out() {
 
     cluster.add(0, 1);
     start(&mut cluster, 1);
-    let line = cluster.wait_for_log(1, "moved the old files");
-    assert!(line.contains("they stay until you move them"), "{line}");
     assert!(has(&cluster, 1, "old"));
-
-    let has_write = |segment| String::from_utf8_lossy(&fs::read(segment).expect("a segment")).contains("left-out");
-    assert!(files(&path(&cluster, 1, "removed-1/wal"), "wal").into_iter().any(has_write));
+    assert_keeps(&cluster, 1, "left-out");
 }
 
 #[test]

@@ -23,7 +23,6 @@ pub(super) const fn label(obstacle: Obstacle) -> &'static str {
         Obstacle::NewerArchive => "newer_archive",
         Obstacle::NotMember(_) => "not_member",
         Obstacle::NoMajority => "no_majority",
-        Obstacle::NeverStarted(_) => "never_started",
         Obstacle::SecondCluster => "second_cluster",
     }
 }
@@ -65,10 +64,6 @@ pub(super) fn obstacle(
         }
         Obstacle::NotMember(cluster) => not_member(config, cluster),
         Obstacle::NoMajority => no_majority(settings, survey, round),
-        Obstacle::NeverStarted(cluster) => format!(
-            "this member has never run in the cluster {cluster} that the others have, so its files may be the only copy of their \
-             data. To join that cluster, move the data directory aside, and keep it"
-        ),
         Obstacle::SecondCluster => format!(
             "{} has a second cluster beside an existing one, because this member has started without its data while the other \
              members couldn't reach it. To return to the other members, move the directory aside, and keep it for the writes that \

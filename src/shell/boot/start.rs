@@ -76,8 +76,7 @@ pub(super) async fn decide(
             Decision::Wait(Obstacle::Listening) => {}
             Decision::Wait(obstacle) => {
                 let (what, details) = explain::obstacle(config, &settings, (&survey, &round), obstacle);
-                let about_files =
-                    matches!(obstacle, Obstacle::NoMajority | Obstacle::NeverStarted(_) | Obstacle::NotMember(_));
+                let about_files = matches!(obstacle, Obstacle::NoMajority | Obstacle::NotMember(_));
                 let finding =
                     if about_files { format!("{}; ", describe(config, &found, &round)) } else { String::new() };
                 rounds.warn(format!("{finding}{what}"), &details);

@@ -368,20 +368,19 @@ pub const fn name_of(decision: Decision) -> &'static str {
         Decision::Wait(Obstacle::NewerArchive) => 8,
         Decision::Wait(Obstacle::NotMember(_)) => 9,
         Decision::Wait(Obstacle::NoMajority) => 10,
-        Decision::Wait(Obstacle::NeverStarted(_)) => 11,
-        Decision::Wait(Obstacle::SecondCluster) => 12,
-        Decision::Refuse(Refusal::Unusable) => 13,
-        Decision::Refuse(Refusal::RepeatedDamage) => 14,
-        Decision::Refuse(Refusal::AlreadyStarted) => 15,
-        Decision::Refuse(Refusal::NoCluster) => 16,
-        Decision::Refuse(Refusal::UnreadableBackup) => 17,
-        Decision::Refuse(Refusal::Copy) => 18,
-        Decision::Refuse(Refusal::Force(_)) => 19,
+        Decision::Wait(Obstacle::SecondCluster) => 11,
+        Decision::Refuse(Refusal::Unusable) => 12,
+        Decision::Refuse(Refusal::RepeatedDamage) => 13,
+        Decision::Refuse(Refusal::AlreadyStarted) => 14,
+        Decision::Refuse(Refusal::NoCluster) => 15,
+        Decision::Refuse(Refusal::UnreadableBackup) => 16,
+        Decision::Refuse(Refusal::Copy) => 17,
+        Decision::Refuse(Refusal::Force(_)) => 18,
     }]
 }
 
 /// The results of [`name_of`].
-pub const DECISIONS: [&str; 20] = [
+pub const DECISIONS: [&str; 19] = [
     "resume",
     "force",
     "found",
@@ -393,7 +392,6 @@ pub const DECISIONS: [&str; 20] = [
     "newer-archive",
     "not-member",
     "no-majority",
-    "never-started",
     "second-cluster",
     "unusable",
     "repeated-damage",

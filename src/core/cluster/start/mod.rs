@@ -84,8 +84,6 @@ pub enum Obstacle {
     NotMember(ClusterId),
     /// Too few of the other voters have their data and call this process.
     NoMajority,
-    /// The cluster has never seen the owner of the files. It may have been founded again, and the files may be the only copy.
-    NeverStarted(ClusterId),
     /// This member has founded its cluster again, and has acknowledged writes that the first one lacks.
     SecondCluster,
 }
@@ -163,11 +161,14 @@ pub fn may_be_only_copy(disk: &Disk, new: Identity, round: &Round) -> bool {
         Disk::Unusable(files) => (files.owner, files.peers.clone()),
     };
 
-    // Only `--force-new-cluster` removes members without their quorum, and it keeps a single one.
     let remains = |peer: &&MemberId| round.calls_to(new).any(|call| call.standing.voters.contains(peer));
-    let is_continued =
-        round.calls_to(new).next().is_some() && (owner == Some(new) || peers.iter().filter(remains).count() >= 2);
-    owner.is_none() || !is_continued
+    match owner {
+        None => true,
+        // A cluster that has never seen this member may have been founded again.
+        Some(owner) if owner == new => !round.calls_to(new).any(|call| call.standing.knows_you),
+        // Only `--force-new-cluster` removes members without their quorum, and it keeps a single one.
+        Some(_) => peers.iter().filter(remains).count() < 2,
+    }
 }
 
 /// Whether the log is a backup or copy of a cluster of one, although the settings are those of a larger cluster.
@@ -333,13 +334,12 @@ impl Start<'_> {
         };
 
         let calls: Vec<&Call> = self.round.calls_to(own).collect();
-        let has_started = listed.has_started || calls.iter().any(|call| call.standing.knows_you);
+        let has_started = owner == Some(own) || listed.has_started || calls.iter().any(|call| call.standing.knows_you);
         let last = calls.iter().map(|call| call.info.generation(own.member)).max().unwrap_or_default();
         Some(match has_started {
             false if may_be_new && (self.joins_any() || self.settings.founding == Some(own)) => return None,
             // A backup is given up only for a cluster that has had a leader.
             false if may_be_new && self.settings.backup.is_some() && !list.had_election => return None,
-            false if owner == Some(own) => Decision::Wait(Obstacle::NeverStarted(own.cluster)),
             false if !calls.is_empty() => Decision::Join(own),
             true if has_majority(&calls) => Decision::Rejoin(own, last.next(self.round.now)),
             _ => Decision::Wait(Obstacle::NoMajority),

@@ -178,7 +178,16 @@ fn files_that_may_be_the_only_copy_stay() {
     let decision = |reports: &[Report]| decide(&damaged(), &auto(), &round(reports, &[]));
     assert_eq!(decision(&[]), UNUSABLE);
     assert_eq!(decision(&[list(identity(9, 1), true)]), UNUSABLE);
-    assert_eq!(decision(&[list(OWN, false)]), Decision::Wait(Obstacle::NeverStarted(OWN.cluster)));
+}
+
+#[test]
+fn a_member_that_the_cluster_has_never_seen_rejoins_and_keeps_its_files() {
+    let mut calls = calls(2, 3);
+    calls.iter_mut().for_each(|call| call.standing.knows_you = false);
+
+    let reports = [list(OWN, false)];
+    assert_eq!([1, 2].map(|count| with(&damaged(), &reports, &calls[..count])), [NO_MAJORITY, REJOIN]);
+    assert!(may_be_only_copy(&damaged(), OWN, &round(&reports, &calls)));
 }
 
 #[test]
