@@ -177,6 +177,7 @@ fn a_founder_stops_when_its_former_peers_call_later() {
     let line = cluster.wait_for_log(0, "has a second cluster");
     let remedies = ["move the directory aside", "stop the other members", "--initial-cluster-token"];
     assert!(remedies.iter().all(|remedy| line.contains(remedy)), "{line}");
+    assert_eq!(cluster.request(0, "GET", "/readyz", "").status, 503);
 
     cluster.kill(0);
     start_in_order(&mut cluster, 0);
@@ -209,6 +210,7 @@ fn a_founder_stops_for_former_peers_with_other_ids() {
     assert!(!has(&cluster, 0, "old"));
     cluster.restart(1);
     cluster.wait_for_log(0, "has a second cluster");
+    assert_eq!(cluster.request(0, "GET", "/readyz", "").status, 503);
 
     cluster.destroy(0);
     start_in_order(&mut cluster, 0);
