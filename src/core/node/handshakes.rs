@@ -122,6 +122,14 @@ impl Node {
         }
     }
 
+    /// The response of this member to a call of `peer`, as the peer reads it.
+    #[must_use]
+    pub fn response_to(&self, peer: &Self) -> PeerHandshake {
+        let (member, peer) = (self.shared.config.id, peer.shared.config.id);
+        let info = Some(self.process_info(peer, None));
+        PeerHandshake { member, standing: self.standing(peer), info, is_response: true }
+    }
+
     #[must_use]
     pub fn history_claim(&self) -> HistoryClaim {
         self.start.history_claim(&self.shared)

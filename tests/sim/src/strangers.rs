@@ -9,7 +9,6 @@ use ringd_core::cluster::history_id::Relation;
 use ringd_core::cluster::start::{self, Decision, Disk, Obstacle};
 use ringd_core::input::Input;
 use ringd_core::node::Node;
-use ringd_core::node::handshakes::PeerHandshake;
 use ringd_storage::ids::{Generation, UnixNanos};
 use ringd_storage::log::rejoin_notes::Generations;
 
@@ -92,23 +91,13 @@ impl Simulation {
 
     fn shake_hands(&mut self, stranger: &Node, peer: HostId) {
         let Some(node) = self.node(peer) else { return };
-        let response = |from: &Node, to: &Node| {
-            let (member, receiver) = (from.config().id, to.config().id);
-            PeerHandshake {
-                member,
-                standing: from.standing(receiver),
-                info: Some(from.process_info(receiver, None)),
-                is_response: true,
-            }
-        };
-
-        let theirs = response(stranger, node);
+        let theirs = stranger.response_to(node);
         let has_learned = node.new_generations(&theirs).keys().any(|member| *member != theirs.member);
         // A member without a history ID has no data yet, and compares again as soon as it has one.
         let admits =
             |to: &Node, handshake| to.relation(&handshake) == Relation::Same || to.admit(handshake, None).is_ok();
         let is_admitted =
-            node.history_claim().has_id() && (admits(node, theirs) || admits(stranger, response(node, stranger)));
+            node.history_claim().has_id() && (admits(node, theirs) || admits(stranger, node.response_to(stranger)));
         if has_learned || is_admitted {
             self.fail(FailureClass::Correctness, format!("host {peer} believes a host with another history"));
         }

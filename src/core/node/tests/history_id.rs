@@ -8,18 +8,8 @@ use crate::cluster::process_info::Objection;
 use crate::node::handshakes::PeerHandshake;
 use crate::state::install::StateLoader;
 
-fn response(from: &Node, to: &Node) -> PeerHandshake {
-    let (member, receiver) = (from.config().id, to.config().id);
-    PeerHandshake {
-        member,
-        standing: from.standing(receiver),
-        info: Some(from.process_info(receiver, None)),
-        is_response: true,
-    }
-}
-
 fn relation(one: &Node, other: &Node) -> Relation {
-    one.relation(&response(other, one))
+    one.relation(&other.response_to(one))
 }
 
 /// A cluster with the settings of all others, whose members have other random numbers.
@@ -63,17 +53,17 @@ fn a_member_with_another_history_is_not_believed() {
     old.input(2, Input::GenerationsStored(generations.into()));
     assert_eq!(relation(&old.nodes[0], &old.nodes[2]), Relation::Same);
 
-    let mut theirs = response(&old.nodes[2], &new.nodes[0]);
+    let mut theirs = old.nodes[2].response_to(&new.nodes[0]);
     theirs.standing.removed_you = true;
     assert_eq!(new.nodes[0].admit(theirs, None).err(), Some(Objection::OtherHistory));
-    assert!(new.nodes[1].new_generations(&response(&old.nodes[2], &new.nodes[1])).is_empty());
+    assert!(new.nodes[1].new_generations(&old.nodes[2].response_to(&new.nodes[1])).is_empty());
 
     let blank = TestCluster::new(3);
     assert!(
-        blank.nodes[1].new_generations(&response(&old.nodes[2], &blank.nodes[1])).is_empty(),
+        blank.nodes[1].new_generations(&old.nodes[2].response_to(&blank.nodes[1])).is_empty(),
         "it would pass them on"
     );
-    assert_eq!(old.nodes[1].new_generations(&response(&old.nodes[2], &old.nodes[1])), generations.into());
+    assert_eq!(old.nodes[1].new_generations(&old.nodes[2].response_to(&old.nodes[1])), generations.into());
 }
 
 #[test]
@@ -136,7 +126,7 @@ fn each_forced_start_begins_a_branch_that_only_reports_removals() {
     let [one, other] = [8, 9].map(|seed| forced(&cluster, NodeConfig { seed, ..config(1) }));
     assert_eq!(relation(&one.nodes[0], &other.nodes[0]), Relation::Branched);
 
-    let (left, theirs) = (&cluster.nodes[1], response(&one.nodes[0], &cluster.nodes[1]));
+    let (left, theirs) = (&cluster.nodes[1], one.nodes[0].response_to(&cluster.nodes[1]));
     assert!(theirs.standing.removed_you && left.admit(theirs.clone(), None).is_ok());
     assert_eq!(left.admit(PeerHandshake { is_response: false, ..theirs }, None).err(), Some(Objection::OtherHistory));
 
