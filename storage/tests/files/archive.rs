@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, WAITING_BYTES_MAX};
+use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, OtherLog, WAITING_BYTES_MAX};
 use ringd_storage::dir::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, SegmentSeq, Term, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
@@ -268,6 +269,42 @@ fn a_damaged_snapshot_lets_nothing_expire() {
     (0..3).for_each(|_| member.write_segment(None));
     member.snap.open(&snapshot_name(marker(3)), Access::ReadWrite).unwrap().write_at(b"bad", 0).unwrap();
     assert_eq!(member.expire(100), (3, vec![2, 3]));
+}
+
+/// Runs `work` while each read of a file fails.
+fn while_unreadable<T>(directory: &FsMedium, name: &str, work: impl FnOnce() -> T) -> T {
+    let path = directory.path().join(name);
+    let content = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    symlink(name, &path).unwrap();
+
+    let result = work();
+    fs::remove_file(&path).unwrap();
+    fs::write(path, content).unwrap();
+    result
+}
+
+#[test]
+fn a_failed_read_of_a_layer_does_not_let_its_base_expire() {
+    let mut member = Member::new();
+    for base in [None, None, Some(2), None, Some(3)] {
+        member.write_segment(base);
+    }
+
+    let result = while_unreadable(&member.snap, &snapshot_name(marker(5)), || member.writer.expire(UnixNanos::new(4)));
+    assert!(result.is_err());
+    assert_eq!(member.expire(4), (5, vec![2, 3, 4, 5]));
+}
+
+#[test]
+fn a_failed_read_does_not_make_the_archive_of_a_peer_an_unrelated_one() {
+    let mut member = Member::new();
+    (0..2).for_each(|_| member.write_segment(None));
+    let (wal, snap) = (member.data.wal().path(), member.data.snap().path());
+    let peer = ArchiveWriter::new(wal, snap, member.root.path(), Identity { member: MemberId::new(1), ..IDENTITY });
+
+    assert!(while_unreadable(&member.wal, &names(&member.wal, ".wal")[0], || peer.other_log()).is_err());
+    assert_eq!(peer.other_log().unwrap(), Some(OtherLog::Peer(IDENTITY.member)));
 }
 
 #[test]
