@@ -1,10 +1,12 @@
 //! The archive as a continuous backup.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, scratch, wait_until};
+use rustix::process::{Pid, getpriority_process};
 
 use super::archiving::{archiving, files, show, stop};
 use super::common::{all_text, history, ringctl, ringctl_with, ringwal};
@@ -40,6 +42,23 @@ fn the_archive_is_complete_after_a_clean_stop_and_belongs_to_one_log() {
 
     Instance::at(&archive).spawn().wait_for_log("it belongs to an archive");
     assert_eq!((files(&archive.join("member/wal")), archived_value(&archive).as_str()), (before, "2.20"));
+}
+
+/// On a busy host, a thread with a low priority falls behind, and a stop can't wait that long.
+#[test]
+fn the_threads_of_the_archive_have_the_priority_of_the_member() {
+    let scratch = scratch();
+    let archive = scratch.path().join("archive");
+    let instance = archiving(&archive, &["--snapshot-count=5"]);
+    let server = instance.start();
+    (1..=20).for_each(|n| put(&instance, &n.to_string()));
+    let is_snapshot = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "snap");
+    wait_until("an archived snapshot", || files(&archive.join("member/snap")).iter().any(is_snapshot));
+
+    let threads = files(Path::new(&format!("/proc/{}/task", server.pid())));
+    let ids = threads.iter().filter_map(|thread| Pid::from_raw(thread.file_name()?.to_str()?.parse().ok()?));
+    let priorities: BTreeSet<_> = ids.filter_map(|id| getpriority_process(Some(id)).ok()).collect();
+    assert_eq!(priorities.len(), 1, "{priorities:?}");
 }
 
 #[test]

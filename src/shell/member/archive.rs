@@ -38,9 +38,6 @@ const EXPIRIES_PER_RETENTION: u32 = 24;
 /// How long a stop waits for the archive. Kubernetes kills a process after 30 seconds.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Niceness of the thread for snapshots. On a busy processor it gets about a tenth of the time.
-const NICENESS: i32 = 10;
-
 /// Keeps the archive up to date, if there is one. `retention` is `None` if no files expire.
 pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
     let Some(archive) = &member.disk.archive else { return };
@@ -60,8 +57,6 @@ pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
     };
 
     let snapshots = async {
-        // Without the permission to change its priority, the thread runs at normal priority.
-        let _ = archive.snapshot_worker.run(|| rustix::process::nice(NICENESS)).await;
         let mut expired_at: Option<Instant> = None;
         loop {
             Timer::new(PAUSE).await;
