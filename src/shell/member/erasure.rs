@@ -28,6 +28,7 @@ use crate::core::input::Input;
 use crate::history::kept::Keeping;
 use crate::history::search::open_before;
 use crate::shell::host::memory;
+use crate::shell::host::pace::pause_for_others;
 use crate::shell::host::random::random_u64;
 use crate::shell::host::worker::WorkerThread;
 
@@ -40,8 +41,6 @@ const ARCHIVE_PAUSE: Duration = Duration::from_millis(100);
 const ATTEMPTS: u32 = 10;
 /// The changes are only copied if the process then uses at most this share of the memory, in percent.
 const MEMORY_PERCENT: u64 = 75;
-/// Niceness of the thread that copies. On a busy processor it gets about a tenth of the time.
-const NICENESS: i32 = 10;
 /// Maximum number of directories in a report, which is a log entry.
 const REMAINING_MAX: usize = 64;
 
@@ -124,10 +123,10 @@ async fn keep_later_history(member: &LocalMember, end: RaftIndex) -> Result<(), 
     let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
     let is_memory_short = Arc::clone(&member.memory.process.is_short);
     let copy = move || {
-        // Without the permission to change its priority, the thread runs at normal priority.
-        let _ = rustix::process::nice(NICENESS);
-
-        let is_wanted: IsWanted = Rc::new(move || !is_memory_short.load(Ordering::Relaxed));
+        let is_wanted: IsWanted = Rc::new(move || {
+            pause_for_others();
+            !is_memory_short.load(Ordering::Relaxed)
+        });
         copy_changes(&Keeping { erased, end, options }, wal, &snap, &is_wanted).map_err(|error| match error {
             HistoryError::Unwanted => "the memory ran short while the later changes were copied".to_owned(),
             error => format!("cannot copy the later changes: {error}"),
