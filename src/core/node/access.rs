@@ -411,6 +411,13 @@ impl Node {
         self.shared.machine.format_level
     }
 
+    /// The current term, unless this member repeats lost writes. When the result changes, the writes in progress may be lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term_without_repetitions(&self) -> Option<Term> {
+        (self.format_level() < FormatLevel::LEVEL_7).then(|| self.term())
+    }
+
     /// The cluster's format level, if it is too high for a member, which must therefore not join. `announced` is the level that
     /// the member announces.
     #[must_use]

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. The possible growth by writes in progress counts, and writes that might exceed a quota are accepted one at a time. So the
-//!    clients of each member exceed a limit by at most one write, and by one more after a snapshot from the leader.
+//!    clients of each member exceed a limit by at most one write, and by one more after a snapshot from the leader or the loss of a write.
 //! 2. No quota rejects a write that enlarges nothing that the quota counts.
 //! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
 
@@ -171,9 +171,9 @@ impl Node {
         self.limits.might_not_fit.get() == Some(self.proposals_settled().1)
     }
 
-    /// Whether the last write that might have exceeded a quota was applied or dropped.
+    /// Whether the last write that might have exceeded a quota was applied or dropped, or may be lost.
     fn is_size_settled(&self) -> bool {
-        !self.limits.might_not_fit.get().is_some_and(|seq| self.shared.machine.proposals.waits_for(seq))
+        !self.limits.might_not_fit.get().is_some_and(|seq| self.shared.machine.proposals.counts(seq))
     }
 }
 

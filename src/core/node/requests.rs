@@ -95,7 +95,9 @@ impl Node {
 
     /// Lets the proposals be repeated that may be lost with a leader or a connection, as far as the format level permits that.
     pub(super) fn prepare_repetitions(&mut self) {
+        let term = self.term_without_repetitions();
         let shared = &mut self.shared;
+        shared.machine.proposals.discount_lost(term);
         if shared.machine.format_level >= FormatLevel::LEVEL_7 {
             return shared.machine.proposals.begin_numbering();
         }

@@ -79,6 +79,8 @@ pub struct Proposals {
     copied_bytes: u64,
     queued_bytes: u64,
     queued_from_seq: u64,
+    /// See [`Proposals::discount_lost`].
+    term_without_repetitions: Option<Term>,
     /// Whether proposals move from `queued` to `pending`.
     is_numbered: bool,
     pending: Pending,
@@ -112,6 +114,7 @@ impl Proposals {
             copied_bytes: 0,
             queued_bytes: 0,
             queued_from_seq: start.get(),
+            term_without_repetitions: None,
             is_numbered: false,
             pending: Pending::new(start.get()),
             abandoned: VecDeque::new(),
@@ -325,8 +328,29 @@ impl Proposals {
     }
 
     pub(crate) fn waits_for(&self, seq: u64) -> bool {
-        let offset = seq.checked_sub(self.first_seq).and_then(|offset| usize::try_from(offset).ok());
-        offset.and_then(|offset| self.window.get(offset)).is_some_and(Option::is_some)
+        self.waiter(seq).is_some()
+    }
+
+    /// Whether a proposal counts for [`Self::bytes`].
+    pub(crate) fn counts(&self, seq: u64) -> bool {
+        self.waiter(seq).is_some_and(|waiter| waiter.bytes > 0)
+    }
+
+    fn waiter(&self, seq: u64) -> Option<&WaitingClient> {
+        self.window.get(usize::try_from(seq.checked_sub(self.first_seq)?).ok()?)?.as_ref()
+    }
+
+    /// Stops counting the sent proposals when a term without repetitions has ended. The client of a lost proposal waits until its
+    /// timeout, and near a limit all other writes would wait with it.
+    pub(crate) fn discount_lost(&mut self, term_without_repetitions: Option<Term>) {
+        if std::mem::replace(&mut self.term_without_repetitions, term_without_repetitions) == term_without_repetitions {
+            return;
+        }
+
+        let sent = (self.first_seq..self.queued_from_seq).zip(&mut self.window);
+        for waiter in sent.filter_map(|(_, waiter)| waiter.as_mut()) {
+            self.bytes -= u64::from(std::mem::take(&mut waiter.bytes));
+        }
     }
 
     /// Reports that a proposal was applied. Returns the client that waits for it, if there is one.
@@ -400,7 +424,7 @@ impl Proposals {
     }
 
     /// The size of the proposals for which clients wait, including those already sent to the leader. Proposals from
-    /// [`Proposals::reserve`] count as zero. Each other one counts with [`PROPOSAL_OVERHEAD_BYTES`] and with its possible
+    /// [`Proposals::reserve`] count as zero, as do those that may be lost. Each other one counts with [`PROPOSAL_OVERHEAD_BYTES`] and with its possible
     /// growth of the state ([`growth_max`]).
     pub fn bytes(&self) -> u64 {
         self.bytes

@@ -11,6 +11,7 @@ use ringd_core::node::Node;
 use ringd_core::node::admission::{ClientWrite, Obstacle, Verdict};
 use ringd_core::state::quota::{PrefixQuota, Quotas};
 use ringd_core::v3::{Body, KeyValue, Response};
+use ringd_storage::ids::Term;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::{KeyRange, Op, Put, Range, Txn, Write};
 use ringd_storage::payload::{AlarmKind, AlarmRecord, WriteMethod};
@@ -45,6 +46,8 @@ pub(crate) struct QuotaState {
 struct Process {
     /// A write has its client, and the sequence number of its proposal.
     checker: QuotaChecker<(ClientToken, u64)>,
+    /// The result of [`Node::term_without_repetitions`] at the last write.
+    term: Option<Term>,
     /// Since when each write has had to wait.
     waiting: BTreeMap<ClientToken, Nanos>,
     /// When the quota or the disk has last left no room for a write.
@@ -131,6 +134,9 @@ impl Simulation {
         let own = &mut self.quotas.processes[at];
         let (settled, next) = node.proposals_settled();
         own.checker.retain_writes(|(_, seq)| (settled..next).contains(seq));
+        if std::mem::replace(&mut own.term, node.term_without_repetitions()) != own.term {
+            own.checker.loses_track();
+        }
 
         let demands = demands(node, write, &self.quotas.limits);
         let result = match verdict {
@@ -164,7 +170,7 @@ impl Simulation {
     }
 
     pub(crate) fn note_installation(&mut self, host: HostId) {
-        self.quotas.processes[usize::from(host)].checker.installs_snapshot();
+        self.quotas.processes[usize::from(host)].checker.loses_track();
     }
 
     /// Checks the alarm after a turn.

@@ -35,8 +35,12 @@ fn empty_log() -> LogManager<MemoryMedium> {
 
 /// Proposes a write if it is admitted. The write stays in progress until the cluster runs.
 fn submit(cluster: &mut TestCluster, write: Write<'_>) -> Verdict {
-    cluster.nodes[0].admit_write(&mut empty_log(), ClientWrite::V3(&write), 0)?;
-    cluster.input(0, Input::Propose { token: token(0), command: Command::V3(write) });
+    submit_at(cluster, 0, write)
+}
+
+fn submit_at(cluster: &mut TestCluster, node: usize, write: Write<'_>) -> Verdict {
+    cluster.nodes[node].admit_write(&mut empty_log(), ClientWrite::V3(&write), 0)?;
+    cluster.input(node, Input::Propose { token: token(0), command: Command::V3(write) });
     Ok(())
 }
 
@@ -104,4 +108,25 @@ fn a_write_that_waits_for_its_prefix_does_not_end_a_slow_watcher() {
     assert_eq!(submit(&mut cluster, Write::Put(sized("a/1", 10))), Err(Obstacle::Later));
     cluster.tick(2);
     assert_eq!(read(&mut cluster), WatchRead::CaughtUp);
+}
+
+#[test]
+fn a_write_that_is_lost_with_its_leader_holds_back_no_others() {
+    // From level 7 on, the write is repeated, and fills the prefix.
+    for (level, expected) in [(FormatLevel::LEVEL_6, Ok(())), (FormatLevel::CURRENT, Err(Obstacle::PrefixFull(0)))] {
+        let mut cluster = TestCluster::new(3);
+        cluster.restart_as(&[level; 3]);
+        cluster.nodes[1].set_quotas(limited().nodes[0].quotas().clone());
+
+        cluster.isolated.push(0);
+        assert_eq!(submit_at(&mut cluster, 1, Write::Put(sized("a/0", QUOTA_BYTES))), Ok(()));
+        assert_eq!(submit_at(&mut cluster, 1, Write::Put(sized("a/1", 10))), Err(Obstacle::Later));
+
+        while !cluster.nodes[1..].iter().any(Node::is_leader) {
+            cluster.tick(1);
+        }
+        cluster.tick(1);
+        assert_eq!(cluster.nodes[1].write_bytes_outstanding(), 0, "the memory has no room to keep for the write");
+        assert_eq!(submit_at(&mut cluster, 1, Write::Put(sized("a/1", 10))), expected);
+    }
 }

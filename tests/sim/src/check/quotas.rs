@@ -3,7 +3,7 @@
 //! 1. The alarm NOSPACE is on above the quota. It ends below 95 % of the quota, or within the quota on a disarm.
 //! 2. A write that adds data is refused exactly while the alarm is on, or if it would take a prefix beyond its quota.
 //! 3. No quota refuses a write that adds nothing.
-//! 4. Of the writes in progress since the last snapshot from the leader, at most one may exceed a quota together with those before it.
+//! 4. Of the writes in progress since [`QuotaChecker::loses_track`], at most one may exceed a quota together with those before it.
 
 use super::CheckResult;
 
@@ -98,8 +98,9 @@ impl<Id> QuotaChecker<Id> {
         if prefix.exceeds_after(0) { Ok(()) } else { Err(format!("a prefix refuses a write that fits: {prefix:?}")) }
     }
 
-    /// Reports a snapshot from the leader, which may contain the writes in progress.
-    pub fn installs_snapshot(&mut self) {
+    /// Reports a snapshot from the leader, which may contain the writes in progress, or the end of a term in which lost writes weren't
+    /// repeated.
+    pub fn loses_track(&mut self) {
         self.in_progress.iter_mut().for_each(|write| write.may_exceed = false);
     }
 
