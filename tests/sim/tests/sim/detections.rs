@@ -114,11 +114,7 @@ impl Detection {
                 "auto-bootstrap,follower-limit,small-member,values-on-disk",
                 "etcd's directory lacks",
             ),
-            Mutation::SendAllToEtcd => seed(
-                FIRST_TAKEOVER_SEED + 48,
-                "few-events,few-layers,follower-limit,no-index,quota,short-history,values-on-disk,erasures,slow-readers",
-                "etcd can't read",
-            ),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 973, "", "etcd can't read"),
             Mutation::TakeOverAtHandover => seed(
                 FIRST_TAKEOVER_SEED + 3,
                 "auto-bootstrap,few-events,follower-limit,prefix-quotas,short-history,short-log,short-turns,values-on-disk,erasures",

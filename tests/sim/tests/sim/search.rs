@@ -20,7 +20,7 @@ use ringsim::run::run_plan;
 use detections::{Detection, Run, failure_of};
 
 const SEEDS: Range<u64> = 1..5000;
-const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 200;
+const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 2000;
 
 /// The condition without which a run can't find a mutation or reach a mark.
 type Condition = fn(&Plan) -> bool;
