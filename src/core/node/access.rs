@@ -412,9 +412,7 @@ impl Node {
     }
 
     /// The current term, unless this member repeats lost writes. When the result changes, the writes in progress may be lost.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn term_without_repetitions(&self) -> Option<Term> {
+    pub(super) fn term_without_repetitions(&self) -> Option<Term> {
         (self.format_level() < FormatLevel::LEVEL_7).then(|| self.term())
     }
 

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! 1. The possible growth by writes in progress counts, and writes that might exceed a quota are accepted one at a time. So the
-//!    clients of each member exceed a limit by at most one write, and by one more after a snapshot from the leader or the loss of a write.
+//!    clients of each member exceed a limit by at most one write, and by one more after a snapshot from the leader. Without repetitions,
+//!    the writes that were sent in an earlier term no longer count, and may all be applied.
 //! 2. No quota rejects a write that enlarges nothing that the quota counts.
 //! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
 

@@ -14,7 +14,7 @@ use ringd_core::v3::{Body, KeyValue, Response};
 use ringd_storage::ids::Term;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::{KeyRange, Op, Put, Range, Txn, Write};
-use ringd_storage::payload::{AlarmKind, AlarmRecord, WriteMethod};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, WriteMethod};
 
 use crate::check::quotas::{Demand, Demands, QuotaChecker};
 use crate::events::{HostId, Nanos, SECOND};
@@ -46,7 +46,7 @@ pub(crate) struct QuotaState {
 struct Process {
     /// A write has its client, and the sequence number of its proposal.
     checker: QuotaChecker<(ClientToken, u64)>,
-    /// The result of [`Node::term_without_repetitions`] at the last write.
+    /// The term at the last write, if its format level has no repetitions.
     term: Option<Term>,
     /// Since when each write has had to wait.
     waiting: BTreeMap<ClientToken, Nanos>,
@@ -134,7 +134,8 @@ impl Simulation {
         let own = &mut self.quotas.processes[at];
         let (settled, next) = node.proposals_settled();
         own.checker.retain_writes(|(_, seq)| (settled..next).contains(seq));
-        if std::mem::replace(&mut own.term, node.term_without_repetitions()) != own.term {
+        let term = (node.format_level() < FormatLevel::LEVEL_7).then(|| node.term());
+        if std::mem::replace(&mut own.term, term) != term {
             own.checker.loses_track();
         }
 
