@@ -1,31 +1,37 @@
 //! Three members on simulated cloud disks and links. Uses only the v3 API, because current versions of etcd have no other.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use ringd_messages::v3::{Method, RangeRequest, RangeResponse, StatusResponse};
+use ringd_messages::v3::{Method, MoveLeaderRequest, RangeRequest, RangeResponse, StatusResponse};
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
 use ringd_testkit::bench::cluster::{MEMBERS, tls_flags};
 use ringd_testkit::bench::control_group::ControlGroup;
 use ringd_testkit::bench::servers::KUBEADM_SNAPSHOTS;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::TestDisk;
-use ringd_testkit::v3::{FailoverClient, range_request};
-use ringd_testkit::{DiskSpeed, Links, wait_for};
+use ringd_testkit::v3::{FailoverClient, put_request, range_request};
+use ringd_testkit::{DiskSpeed, Frozen, Links, free_port, wait_for, wait_until};
+use rustix::process::Signal;
 
 const DISK_BYTES: usize = 2 << 30;
 const DISK_SPEED: DiskSpeed =
     DiskSpeed { latency: Duration::from_millis(2), transfers_per_second: 3000, bytes_per_second: 125_000_000 };
 /// A new member still prepares log files after it has begun to serve.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
+const LARGE_VALUE_BYTES: usize = 250_000;
 
 pub struct Cloud {
-    /// The first field, so that the processes end before their disks.
+    /// The order of the fields lets the file system thaw first, and the processes end before their disks.
+    frozen: Option<Frozen>,
     pub cluster: Cluster,
     pub links: Links,
     pub disks: [TestDisk; MEMBERS],
     limit: Option<ControlGroup>,
-    _certificates: CertificateFiles,
+    /// Where each member serves clients with mutual TLS. Its other address has no TLS.
+    pub secure_addresses: Vec<SocketAddr>,
+    pub certificates: CertificateFiles,
 }
 
 impl Cloud {
@@ -34,6 +40,7 @@ impl Cloud {
         let mut cluster = Cluster::new(MEMBERS, &[KUBEADM_SNAPSHOTS]).with_elections().with_network();
         let links = Links::new(&cluster.net, round_trip);
         let certificates = secure_peers(&mut cluster);
+        let secure_addresses = secure_clients(&mut cluster, &certificates);
 
         let initial = cluster.initial(&cluster.all());
         for (member, disk) in disks.iter().enumerate() {
@@ -42,7 +49,7 @@ impl Cloud {
             cluster.spawn(member, &initial, &[]);
         }
 
-        let cloud = Self { cluster, links, disks, limit: None, _certificates: certificates };
+        let cloud = Self { frozen: None, cluster, links, disks, limit: None, secure_addresses, certificates };
         (0..MEMBERS).for_each(|member| cloud.wait_until_served(member));
         std::thread::sleep(SETTLING_TIME);
         cloud
@@ -53,8 +60,38 @@ impl Cloud {
         std::fs::write(group.processes(), self.cluster.server(member).pid().to_string()).expect("a running member");
     }
 
+    pub fn freeze(&mut self, member: usize) {
+        self.frozen = Some(Frozen::new(&self.disks[member].mount));
+    }
+
+    /// Writes new keys at a member.
+    pub fn fill(&self, member: usize, prefix: &str, bytes: usize) {
+        let mut client = FailoverClient::new(&[self.cluster.nodes[member].address()], 0);
+        let value = "v".repeat(LARGE_VALUE_BYTES);
+        for number in 0..bytes / LARGE_VALUE_BYTES {
+            wait_for("a write", || client.call(&put_request(&format!("{prefix}/{number}"), &value)));
+        }
+    }
+
+    /// Ends all faults of a member, and waits until it serves.
+    pub fn repair(&mut self, member: usize) {
+        self.heal();
+        if self.limit.is_some() {
+            self.cluster.kill(member);
+            self.limit = None;
+        }
+
+        if self.cluster.running().contains(&member) {
+            self.cluster.signal(member, Signal::CONT.as_raw());
+        } else {
+            self.cluster.restart(member);
+        }
+        self.wait_until_served(member);
+    }
+
     /// Ends the faults of links and disks.
-    pub fn heal(&self) {
+    pub fn heal(&mut self) {
+        self.frozen = None;
         self.links.heal();
         self.disks.iter().for_each(|disk| disk.set_latency(DISK_SPEED.latency));
     }
@@ -72,6 +109,15 @@ impl Cloud {
         })
     }
 
+    /// Makes a member the leader.
+    pub fn move_leader(&self, to: usize) {
+        let header = self.read(to, &range_request("ready", "")).header.expect("a header");
+        wait_until(&format!("m{to} to lead"), || {
+            let leader = self.cluster.wait_until_one_leads(&self.cluster.all());
+            leader == to || self.cluster.grpc(leader).call(&MoveLeaderRequest { target_id: header.member_id }).is_ok()
+        });
+    }
+
     pub fn term(&self, member: usize) -> u64 {
         let status: StatusResponse = self.cluster.grpc(member).call_empty(Method::Status, &[]).expect("a status");
         status.raft_term
@@ -81,7 +127,7 @@ impl Cloud {
 /// Sets up mutual TLS between the members, as kubeadm does. Each new connection then needs a handshake.
 fn secure_peers(cluster: &mut Cluster) -> CertificateFiles {
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().ip().to_string()).collect();
-    let hosts: Vec<&str> = addresses.iter().map(String::as_str).collect();
+    let hosts: Vec<&str> = addresses.iter().map(String::as_str).chain(["127.0.0.1"]).collect();
     let certificates = CertificateFiles::new();
     certificates
         .authority
@@ -92,4 +138,18 @@ fn secure_peers(cluster: &mut Cluster) -> CertificateFiles {
         node.use_https_for_peers();
     }
     certificates
+}
+
+/// Gives each member a second URL for clients.
+fn secure_clients(cluster: &mut Cluster, certificates: &CertificateFiles) -> Vec<SocketAddr> {
+    cluster.flags.extend(tls_flags(certificates, ""));
+
+    let mut addresses = Vec::new();
+    for node in &mut cluster.nodes {
+        let address = SocketAddr::new(node.address().ip(), free_port());
+        let flag = format!("--listen-client-urls={},https://{address}", node.server_url());
+        node.flags.push(flag);
+        addresses.push(address);
+    }
+    addresses
 }

@@ -1,4 +1,5 @@
-//! Measures what the clients of two members notice of a fault of the third, on simulated cloud disks and links. Compares ringd and etcd.
+//! Measures what clients notice of the fault of one member, on simulated cloud disks and links. Compares ringd and etcd. The clients use the
+//! other two members. With `--libraries`, real gRPC libraries choose the members.
 //!
 //! `cargo bench --profile dist --bench faults` needs root, takes about ten minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the options.
 
@@ -7,6 +8,7 @@
 mod chart;
 mod cloud;
 mod history;
+mod libraries;
 mod load;
 mod measure;
 mod rows;
@@ -24,7 +26,7 @@ use ringd_testkit::bench::{self, Error};
 
 use history::{History, Kind, Request};
 use measure::Outcome;
-use rows::ROWS;
+use rows::{ROWS, Row};
 
 const COLUMNS: [&str; 11] = [
     "fault",
@@ -46,6 +48,12 @@ struct Options {
     /// Measure only these rows, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ROWS.iter().map(|row| row.name)))]
     only: Vec<String>,
+    /// Measure etcd's Go client and Python's gRPC, with all endpoints, with only the affected member, and behind a balancer
+    #[arg(long, conflicts_with = "plot")]
+    libraries: bool,
+    /// How often to measure the libraries
+    #[arg(long, default_value_t = 3, requires = "libraries")]
+    runs: usize,
     /// Measure only ringd
     #[arg(long)]
     no_etcd: bool,
@@ -74,9 +82,16 @@ fn report(options: &Options) -> Result<String, Error> {
     let note = if etcd.is_none() { "etcd is not in PATH: only ringd is measured.\n\n" } else { "" };
     let etcd = etcd.filter(|_| !options.no_etcd);
 
+    let is_selected = |row: &&Row| options.only.is_empty() || options.only.iter().any(|only| only == row.name);
+    let rows: Vec<&Row> = ROWS.iter().filter(is_selected).collect();
+    if options.libraries {
+        let programs: Vec<_> = [Some(ringd), etcd].into_iter().flatten().map(|program| program.path).collect();
+        return Ok(format!("# Faults\n\n{note}{}", libraries::report(&rows, &programs, options.runs)?));
+    }
+
     let mut table = Table::new(&COLUMNS);
     let mut plots = Vec::new();
-    for row in ROWS.iter().filter(|row| options.only.is_empty() || options.only.iter().any(|only| only == row.name)) {
+    for row in rows.into_iter().filter(|row| row.spares_others) {
         let mut lines = Vec::new();
         for (server, program, goal) in [("ringd", Some(&ringd), row.pause_ms), ("etcd", etcd.as_ref(), Goal::None)] {
             let Some(program) = program else { continue };

@@ -41,6 +41,7 @@ impl Outcome {
 
 pub fn run(row: &Row, program: &Path) -> Result<Outcome, Error> {
     let mut cloud = Cloud::start(program, row.round_trip);
+    (row.prepare)(&cloud);
     let first_term = cloud.term(0);
     let leases = [(); 2].map(|()| grant_leases(&cloud.cluster.grpc(0)));
     let granted = Instant::now();

@@ -4,16 +4,21 @@ use std::time::Duration;
 
 use ringd_testkit::LinkFault;
 use ringd_testkit::bench::table::Goal;
+use ringd_testkit::cluster::others;
 use rustix::process::Signal;
 
 use crate::cloud::Cloud;
 
 pub struct Row {
     pub name: &'static str,
-    /// Begins the fault at this member. The clients use the other two.
+    /// Runs before the clients start.
+    pub prepare: fn(&Cloud),
+    /// Begins the fault at this member.
     pub fault: fn(&mut Cloud, usize),
     /// Whether that member is the leader.
     pub hits_leader: bool,
+    /// Whether the other two members keep running.
+    pub spares_others: bool,
     /// How often the fault happens. To be repeated, it must leave all members running.
     pub rounds: usize,
     /// How long the measurement continues after `fault` has returned.
@@ -29,8 +34,10 @@ pub struct Row {
 
 const HEALTHY: Row = Row {
     name: "healthy",
+    prepare: |_| {},
     fault: |_, _| {},
     hits_leader: true,
+    spares_others: true,
     rounds: 1,
     duration: Duration::from_secs(10),
     round_trip: Duration::from_millis(1),
@@ -38,6 +45,7 @@ const HEALTHY: Row = Row {
     pause_ms: Goal::None,
     title: None,
 };
+const FOLLOWER: Row = Row { hits_leader: false, ..HEALTHY };
 /// Writes 2.3 MB per second.
 const BUSY: Row = Row { name: "healthy-busy", value_bytes: 6000, duration: Duration::from_secs(20), ..HEALTHY };
 
@@ -77,7 +85,7 @@ pub const ROWS: &[Row] = &[
         pause_ms: Goal::AtMost(200.0),
         ..HEALTHY
     },
-    Row { name: "follower-killed", fault: kill, hits_leader: false, ..HEALTHY },
+    Row { name: "follower-killed", fault: kill, ..FOLLOWER },
     Row {
         name: "leader-throttled",
         fault: |cloud, member| cloud.limit_processor(member, 5),
@@ -105,6 +113,23 @@ pub const ROWS: &[Row] = &[
         fault: |cloud, member| cloud.disks[member].set_latency(Duration::from_millis(400)),
         ..BUSY
     },
+    Row { name: "follower-cut-off", fault: |cloud, member| cloud.links.isolate(member), ..FOLLOWER },
+    Row { name: "follower-stalls", fault: stall, duration: Duration::from_secs(2), ..FOLLOWER },
+    Row { name: "follower-dead-disk", fault: Cloud::freeze, ..FOLLOWER },
+    Row {
+        name: "follower-slow-disk",
+        fault: |cloud, member| cloud.disks[member].set_latency(Duration::from_millis(1200)),
+        ..FOLLOWER
+    },
+    Row { name: "follower-catches-up", fault: catch_up, ..FOLLOWER },
+    Row {
+        name: "rolling-restart",
+        prepare: |cloud| cloud.fill(0, "bulk", 200_000_000),
+        fault: restart_all,
+        spares_others: false,
+        duration: Duration::from_secs(2),
+        ..FOLLOWER
+    },
 ];
 
 fn kill(cloud: &mut Cloud, member: usize) {
@@ -115,4 +140,22 @@ fn restart(cloud: &mut Cloud, member: usize) {
     cloud.cluster.stop(member);
     cloud.cluster.restart(member);
     cloud.wait_until_served(member);
+}
+
+fn restart_all(cloud: &mut Cloud, _: usize) {
+    cloud.cluster.all().into_iter().for_each(|member| restart(cloud, member));
+}
+
+fn stall(cloud: &mut Cloud, member: usize) {
+    cloud.freeze(member);
+    std::thread::sleep(Duration::from_secs(5));
+    cloud.heal();
+}
+
+/// Starts a member that needs about eight seconds for the writes that it has missed.
+fn catch_up(cloud: &mut Cloud, member: usize) {
+    cloud.cluster.stop(member);
+    cloud.fill(others(member)[0], "missed", 4_000_000);
+    cloud.links.slow_down(member, LinkFault::BitsPerSecond(4_000_000));
+    cloud.cluster.restart(member);
 }

@@ -1,7 +1,7 @@
 //! Small disks with real file systems. Needs root, `losetup`, `mount` and the `mkfs` of the file system.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::disk::{run, text, unmount};
 use crate::scratch;
@@ -40,8 +40,7 @@ impl LoopDisk {
     /// Makes all writes wait. Drop the result before the servers on this disk, which can't exit until then.
     #[must_use]
     pub fn freeze(&self) -> Frozen {
-        run("fsfreeze", &["--freeze", text(&self.mount)]).expect("a freeze");
-        Frozen(self.mount.clone())
+        Frozen::new(&self.mount)
     }
 }
 
@@ -55,6 +54,14 @@ impl Drop for LoopDisk {
 /// A frozen file system, which thaws when this value is dropped.
 #[derive(Debug)]
 pub struct Frozen(PathBuf);
+
+impl Frozen {
+    #[must_use]
+    pub fn new(mount: &Path) -> Self {
+        run("fsfreeze", &["--freeze", text(mount)]).expect("a freeze");
+        Self(mount.to_owned())
+    }
+}
 
 impl Drop for Frozen {
     fn drop(&mut self) {
