@@ -83,8 +83,11 @@ pub enum Input<'a> {
     Sender { client: Bytes },
     /// A client's write. Each write receives one [`ProposalResponse`].
     Propose { token: ClientToken, command: Command<'a> },
-    /// The client of a write or a membership change no longer waits, so it isn't repeated. It still receives its response.
-    Abandon { token: ClientToken },
+    /// The client of a write or a membership change waits until this [`Input::Uptime`], which is zero if the client has left. From then on,
+    /// the request isn't sent to a leader. It still receives its response.
+    Deadline { token: ClientToken, at: Duration },
+    /// The monotonic clock. Precedes each turn.
+    Uptime(Duration),
     /// A client's membership change. Each change receives one [`ProposalResponse`].
     Members { token: ClientToken, change: MemberChange },
     /// A linearizable read. The token is returned in [`Effects::reads_ready`] when the local state is recent enough, or in

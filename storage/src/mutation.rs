@@ -173,12 +173,20 @@ pub enum FailoverMutation {
     RepeatAfterSnapshot,
     /// A member repeats no proposal in a later term.
     RepeatNothing,
+    /// A member sends proposals whose clients no longer wait.
+    SendAfterDeadline,
 }
 
 #[doc(hidden)]
 impl FailoverMutation {
-    pub const ALL: [Self; 5] =
-        [Self::IgnoreTerm, Self::IgnoreNumbers, Self::RepeatAtOnce, Self::RepeatAfterSnapshot, Self::RepeatNothing];
+    pub const ALL: [Self; 6] = [
+        Self::IgnoreTerm,
+        Self::IgnoreNumbers,
+        Self::RepeatAtOnce,
+        Self::RepeatAfterSnapshot,
+        Self::RepeatNothing,
+        Self::SendAfterDeadline,
+    ];
 
     /// Like [`turn_on`].
     pub fn turn_on(mutation: Option<Self>) {

@@ -7,6 +7,7 @@
 //!    is applied or the proposal times out.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ringd_storage::ids::{MemberId, Term};
@@ -37,6 +38,7 @@ struct QueuedChange {
     change: MemberChange,
     client: Bytes,
     since_tick: u64,
+    deadline: Duration,
 }
 
 /// A change that was proposed and not applied yet.
@@ -67,9 +69,16 @@ impl Reconfig {
     pub(crate) fn push_from(&mut self, client: Bytes, token: ClientToken, change: MemberChange, tick: u64) -> bool {
         let fits = self.waiting.len() < WAITING_MAX;
         if fits {
-            self.waiting.push_back(QueuedChange { token, change, client, since_tick: tick });
+            self.waiting.push_back(QueuedChange { token, change, client, since_tick: tick, deadline: Duration::MAX });
         }
         fits
+    }
+
+    /// Lowers the deadline of a client, if its change waits here.
+    pub(crate) fn set_deadline(&mut self, token: ClientToken, at: Duration) {
+        if let Some(change) = self.waiting.iter_mut().find(|change| change.token == token) {
+            change.deadline = change.deadline.min(at);
+        }
     }
 
     /// Reports that a change was applied.
@@ -119,7 +128,12 @@ impl Reconfig {
         });
 
         while self.in_flight.is_none() && replica.leader() != MemberId::default() && !replica.change_is_pending() {
-            let Some(QueuedChange { token, change, client, .. }) = self.waiting.pop_front() else { return };
+            let Some(QueuedChange { token, change, client, deadline, .. }) = self.waiting.pop_front() else { return };
+            if proposals.has_passed(deadline) {
+                responses.push(ProposalResponse::failed(token, ProposalFailure::Timeout));
+                continue;
+            }
+
             let quorum = if strict { members.check_quorum(&change) } else { Ok(()) };
             let verdict = quorum.and_then(|()| members.validate(&change)).and_then(|()| match &change {
                 MemberChange::AddLearner(_) => members.check_learners(learners_max),
@@ -136,6 +150,7 @@ impl Reconfig {
 
             // Only a trial queues updates, and etcd's format remains valid after the takeover.
             let proposal = proposals.reserve(token, tick);
+            proposals.set_deadline(token, deadline, tick);
             let mut entry = Entry { entry_type: EntryType::EntryConfChange, ..Entry::default() };
             if proposals.etcd_version().is_some() || matches!(change, MemberChange::Update { .. }) {
                 entry.data = translate_change(&change, members, proposal).into();

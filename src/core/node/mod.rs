@@ -233,7 +233,11 @@ impl Node {
 
             Input::Sender { client } => self.set_sender(client),
             Input::Propose { token, command } => self.propose(token, command),
-            Input::Abandon { token } => shared.machine.proposals.abandon(token, shared.tick),
+            Input::Deadline { token, at } => {
+                self.reconfig.set_deadline(token, at);
+                shared.machine.proposals.set_deadline(token, at, shared.tick);
+            }
+            Input::Uptime(uptime) => shared.machine.proposals.set_uptime(uptime),
             Input::Members { token, change } => self.change_members(token, change),
             Input::LinearRead { token } => self.reads.push(token, shared.tick),
 

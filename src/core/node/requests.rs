@@ -123,7 +123,11 @@ impl Node {
         if shared.machine.proposals.is_numbered() {
             let applied = shared.machine.applied_term;
             shared.machine.proposals.send(&mut shared.replica, applied, shared.tick, &mut effects.answers);
-        } else if shared.machine.proposals.has_queued() {
+            return;
+        }
+
+        shared.machine.proposals.drop_late(&mut effects.answers);
+        if shared.machine.proposals.has_queued() {
             self.propose_once(effects);
         }
     }

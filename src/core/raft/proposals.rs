@@ -8,8 +8,10 @@
 //! 3. Each client receives exactly one answer.
 //! 4. Below format level 7, only lease renewals are proposed repeatedly, because other writes could take effect twice. From that
 //!    level on, all proposals are (`proposals/pending.rs`).
+//! 5. No write is sent after the deadline of its client (`proposals/deadlines.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
@@ -25,6 +27,7 @@ use crate::event::ClientToken;
 use crate::v2::growth_max;
 use crate::v3;
 
+mod deadlines;
 mod pending;
 mod repetition;
 
@@ -39,6 +42,14 @@ struct WaitingClient {
     /// See [`Proposals::bytes`].
     bytes: u32,
     since_tick: u64,
+    /// The uptime from which the proposal isn't sent anymore.
+    deadline: Duration,
+}
+
+impl WaitingClient {
+    const fn new(token: ClientToken, bytes: u32, since_tick: u64) -> Self {
+        Self { token, bytes, since_tick, deadline: Duration::MAX }
+    }
 }
 
 /// A proposed lease renewal, which is kept until its result is known, so that it can be proposed again.
@@ -84,8 +95,9 @@ pub struct Proposals {
     /// Whether proposals move from `queued` to `pending`.
     is_numbered: bool,
     pending: Pending,
-    /// The clients that have stopped waiting, each with the tick.
-    abandoned: VecDeque<(ClientToken, u64)>,
+    /// Deadlines that `window` doesn't have yet, each with the tick of its arrival. One search finds all their clients.
+    new_deadlines: VecDeque<(ClientToken, Duration, u64)>,
+    uptime: Duration,
     /// Lease renewals without numbers, ordered by their last attempt.
     renewals: VecDeque<RepeatableRenewal>,
     /// The leader that receives proposals, and its term.
@@ -117,7 +129,8 @@ impl Proposals {
             term_without_repetitions: None,
             is_numbered: false,
             pending: Pending::new(start.get()),
-            abandoned: VecDeque::new(),
+            new_deadlines: VecDeque::new(),
+            uptime: Duration::ZERO,
             renewals: VecDeque::new(),
             leader: None,
             leader_changes: 0,
@@ -192,7 +205,7 @@ impl Proposals {
 
         let bytes = u32::try_from(self.scratch.len() as u64 + PROPOSAL_OVERHEAD_BYTES as u64 + growth);
         let bytes = bytes.unwrap_or(u32::MAX);
-        self.window.push_back(token.map(|token| WaitingClient { token, bytes, since_tick: tick }));
+        self.window.push_back(token.map(|token| WaitingClient::new(token, bytes, tick)));
         if token.is_some() {
             self.outstanding += 1;
             self.bytes += u64::from(bytes);
@@ -260,7 +273,7 @@ impl Proposals {
         assert!(self.queued.is_empty(), "other proposals are queued");
         let id = ProposalId { origin: self.origin, seq: self.next_seq() };
         self.outstanding += 1;
-        self.window.push_back(Some(WaitingClient { token, bytes: 0, since_tick: tick }));
+        self.window.push_back(Some(WaitingClient::new(token, 0, tick)));
         self.queued_from_seq = self.next_seq();
         debug_assert!(self.is_awaited(id), "invariant 1: the identifier finds the client");
         id
@@ -270,7 +283,7 @@ impl Proposals {
     pub fn wait_for(&mut self, id: ProposalId, token: ClientToken) {
         (self.origin, self.first_seq) = (id.origin, id.seq);
         self.window.clear();
-        self.window.push_back(Some(WaitingClient { token, bytes: 0, since_tick: 0 }));
+        self.window.push_back(Some(WaitingClient::new(token, 0, 0)));
         (self.outstanding, self.bytes) = (1, 0);
     }
 
@@ -384,7 +397,7 @@ impl Proposals {
     pub fn expire(&mut self, tick: u64, expired: &mut Vec<ClientToken>) {
         let seqs = self.waiters().take_while(|(_, waiter)| waiter.since_tick < tick).map(|(seq, _)| seq).collect();
         expired.append(&mut self.give_up(&seqs));
-        while self.abandoned.pop_front_if(|(_, since)| *since < tick).is_some() {}
+        while self.new_deadlines.pop_front_if(|(.., since)| *since < tick).is_some() {}
         self.trim();
     }
 

@@ -45,6 +45,11 @@ impl Anchor {
         self.converted.set(self.last.get());
     }
 
+    #[must_use]
+    pub fn uptime(&self, at: Instant) -> Duration {
+        at.saturating_duration_since(self.begun.0)
+    }
+
     /// Converts a time after the last tick. A change of the wall clock has an effect after the next tick.
     #[must_use]
     pub fn wall(&self, at: Instant) -> UnixNanos {

@@ -259,6 +259,7 @@ impl LocalMember {
         let applied_before = self.node.borrow().applied();
         self.with_core(&mut self.disk.log.borrow_mut(), |core| {
             core.node.store_mut().set_owed(self.outbox.events());
+            core.node.handle_input(Input::Uptime(self.clock.uptime(begun)), core.now);
             core.start_turn(&mut effects);
         });
 

@@ -5,35 +5,39 @@
 //! cut off, and single messages may be lost. `sickness` has the promises for a leader that is sick but still heard.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ringd_core::effects::Effects;
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use ringd_core::raft::entries::Append;
+use ringd_core::raft::message::MessageType;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::log::record::{EntryKind, EntryRef, Record};
 use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{FormatLevel, ProposalId, codec};
 
+use crate::check::departures::DepartureChecker;
 use crate::check::proposals::ProposalChecker;
 use crate::events::{HostId, Nanos, SimEvent};
 use crate::simulation::{FailureClass, HOSTS_MAX, Simulation, TICK};
 
-/// The client of one in this many writes disconnects after [`SHORT_PATIENCE`].
+/// The client of one in this many writes gives up after [`SHORT_PATIENCE`]. Every second one has announced that as its deadline.
 const IMPATIENT_EVERY: u32 = 8;
 const SHORT_PATIENCE: Nanos = 3 * TICK;
 
 #[derive(Default)]
 pub(crate) struct Failovers {
     proposals: ProposalChecker,
+    departures: DepartureChecker<ClientToken>,
     /// The first sequence number of each host's process.
     first_seq: [u64; HOSTS_MAX],
     /// For how many ticks each host has been healthy.
     healthy_ticks: [u64; HOSTS_MAX],
-    /// The host, the token and the sequence number of each write of an impatient client, by client and request.
-    impatient: BTreeMap<(u16, u32), (HostId, ClientToken, u64)>,
+    /// The host, its incarnation, the token and the sequence number of each write of an impatient client, by client and request.
+    impatient: BTreeMap<(u16, u32), (HostId, u32, ClientToken, u64)>,
     /// The requests that may fail at a healthy member: writes whose answers reach no client, and moves of the leadership.
     may_fail: BTreeSet<ClientToken>,
 }
@@ -48,29 +52,55 @@ impl Simulation {
 
     /// Proposes the write of a v2 client, which may leave before the answer.
     pub(crate) fn propose_for_client(&mut self, host: HostId, token: ClientToken, command: Command<'_>) {
-        let next_seq = |sim: &Self| sim.node(host).map(|node| node.proposals_settled().1);
-        let seq = next_seq(self).expect("the process is running");
-        self.give_input(host, Input::Propose { token, command });
-
-        if token.seq.is_multiple_of(IMPATIENT_EVERY) && next_seq(self) > Some(seq) {
-            let client = token.slot as u16;
-            self.failovers.impatient.insert((client, token.seq), (host, token, seq));
-            self.queue.plan(self.now + SHORT_PATIENCE, SimEvent::RequestTimeout(client, token.seq));
+        if !token.seq.is_multiple_of(IMPATIENT_EVERY) {
+            return self.give_input(host, Input::Propose { token, command });
         }
+
+        let client = token.slot as u16;
+        if self.propose_revocably(host, token, command) {
+            self.queue.plan(self.now + SHORT_PATIENCE, SimEvent::RequestTimeout(client, token.seq));
+            if token.seq.is_multiple_of(2 * IMPATIENT_EVERY) {
+                self.set_deadline(client, token.seq, self.now + SHORT_PATIENCE);
+            }
+        }
+    }
+
+    /// Proposes a write for which [`Self::abandon_write`] may follow. Returns false if the node has rejected the write.
+    pub(crate) fn propose_revocably(&mut self, host: HostId, token: ClientToken, command: Command<'_>) -> bool {
+        let (wall, incarnation) =
+            (self.hosts[usize::from(host)].clock(self.now), self.hosts[usize::from(host)].incarnation);
+        let node = &mut self.hosts[usize::from(host)].process.as_mut().expect("the process is running").node;
+        let seq = node.proposals_settled().1;
+        node.handle_input(Input::Propose { token, command }, wall);
+
+        let is_accepted = node.proposals_settled().1 > seq;
+        if is_accepted {
+            self.failovers.departures.accepts((node.config().id.get(), seq), token);
+            self.failovers.impatient.insert((token.slot as u16, token.seq), (host, incarnation, token, seq));
+        }
+        self.plan_turn(host);
+        is_accepted
     }
 
     /// Lets a host notice that an impatient client has left.
     pub(crate) fn abandon_write(&mut self, client: u16, request: u32) {
-        let Some((host, token, seq)) = self.failovers.impatient.remove(&(client, request)) else { return };
-        if !self.is_running(host, token.generation) || self.is_paused(host) {
+        self.set_deadline(client, request, 0);
+    }
+
+    fn set_deadline(&mut self, client: u16, request: u32, at: Nanos) {
+        let Some((host, incarnation, token, seq)) = self.failovers.impatient.remove(&(client, request)) else { return };
+        if !self.is_running(host, incarnation) || self.is_paused(host) {
             return;
         }
 
         let Some(node) = self.node(host).filter(|node| node.proposals_settled().0 <= seq) else { return };
         let (member, term) = (node.config().id.get(), node.term().get());
-        self.failovers.proposals.abandons((member, seq), term);
+        if at <= self.now {
+            self.failovers.proposals.abandons((member, seq), term);
+        }
+        self.failovers.departures.limits((member, seq), at);
         self.failovers.may_fail.insert(token);
-        self.give_input(host, Input::Abandon { token });
+        self.give_input(host, Input::Deadline { token, at: Duration::from_nanos(at) });
     }
 
     /// `ringctl move-leader`, if ringd leads. It times out unless its target can win an election, however healthy the leader is.
@@ -181,6 +211,27 @@ impl Simulation {
             && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty() || node.is_unavailable())
         {
             self.fail(FailureClass::Liveness, format!("a request fails at host {host}, which is healthy"));
+        }
+        self.fail_on_error(verdict);
+        self.check_departures(host, effects);
+    }
+
+    fn check_departures(&mut self, host: HostId, effects: &Effects) {
+        let (own, departures) = (self.hosts[usize::from(host)].id, &mut self.failovers.departures);
+        let proposals = effects.messages.iter().filter(|message| message.get_msg_type() == MessageType::MsgPropose);
+        let sent = proposals.flat_map(|message| &message.entries).map(|entry| (&entry.data[..], true));
+        let records = effects.appends.iter().flat_map(Append::records);
+        let appended = records
+            .filter_map(|record| if let Record::Entry(entry) = record { Some((entry.data, false)) } else { None });
+
+        let verdict = sent.chain(appended).try_for_each(|(data, is_message)| match Proposal::decode(data) {
+            Ok(Proposal { id, .. }) if id.origin == own => departures.leaves((own.get(), id.seq), is_message, self.now),
+            _ => Ok(()),
+        });
+        for ProposalResponse { token, outcome } in &effects.answers {
+            if matches!(outcome, ProposalOutcome::Failed(ProposalFailure::NotProposed)) {
+                departures.rejects(*token);
+            }
         }
         self.fail_on_error(verdict);
     }

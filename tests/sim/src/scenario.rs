@@ -312,6 +312,11 @@ impl ScenarioRunner {
                 self.requests.insert(word(words, 1)?.to_owned(), request);
                 Ok(())
             }
+            "leave" => {
+                let request = *self.requests.get(word(words, 1)?).ok_or("there is no such request")?;
+                self.sim.abandon_write(SCENARIO_SLOT as u16, request);
+                Ok(())
+            }
             "answer" => {
                 let request = *self.requests.get(word(words, 1)?).ok_or("there is no such request")?;
                 if expected != Some("none") {
@@ -496,7 +501,7 @@ impl ScenarioRunner {
                     expires_at: ttl.map(|ttl| UnixNanos::new(wall.get() + ttl)),
                 };
                 if self.sim.admit_write(host, token, ClientWrite::V2(&write), path.len() + write.value.len()).is_ok() {
-                    self.sim.give_input(host, Input::Propose { token, command: Command::Keys(write) });
+                    self.sim.propose_revocably(host, token, Command::Keys(write));
                 } else {
                     self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
                 }

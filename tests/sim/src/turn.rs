@@ -103,6 +103,7 @@ impl Simulation {
         let room = process.log.disk_space();
         self.short_histories |=
             process.snapshot_failed || matches!(room, Input::DiskSpace { needs_snapshot: true, .. });
+        process.node.handle_input(Input::Uptime(std::time::Duration::from_nanos(self.now)), wall);
         process.core(wall).start_turn(effects);
         let positions =
             [process.node.applied().get(), process.node.committed().get(), process.node.store().index().get()];

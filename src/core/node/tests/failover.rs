@@ -151,7 +151,7 @@ fn writes_are_not_repeated_after_their_clients_have_left_or_got_an_error() {
     cluster.tick(40);
     cluster.put(1, 1, "/left", "v", None);
     cluster.put(1, 2, "/waits", "v", None);
-    cluster.input(1, Input::Abandon { token: token(1) });
+    cluster.input(1, Input::Deadline { token: token(1), at: Duration::ZERO });
     cluster.tick(40);
 
     cluster.isolated.pop();
@@ -160,6 +160,33 @@ fn writes_are_not_repeated_after_their_clients_have_left_or_got_an_error() {
     assert_eq!(cluster.results(1), [(0, timeout.clone()), (1, timeout), (2, None)]);
     assert_eq!(["/late", "/left"].map(|path| cluster.value(0, path)), [None, None]);
     assert_eq!(cluster.nodes[1].write_bytes_outstanding(), 0);
+}
+
+#[test]
+fn requests_that_wait_for_a_leader_are_not_sent_after_their_deadlines() {
+    for level in [FormatLevel::LEVEL_6, FormatLevel::CURRENT] {
+        let mut cluster = TestCluster::of_level(level);
+        cluster.isolated.push(1);
+        cluster.tick(25);
+        assert!(!cluster.nodes[1].has_leader());
+
+        for (seq, seconds) in [(0, 1), (1, 3), (2, 3)] {
+            cluster.put(1, seq, &format!("/{seq}"), "v", None);
+            cluster.input(1, Input::Deadline { token: token(seq), at: Duration::from_secs(seconds) });
+        }
+        cluster.input(1, Input::Members { token: token(3), change: MemberChange::Remove(MemberId::new(3)) });
+        for seq in [1, 3] {
+            cluster.input(1, Input::Deadline { token: token(seq), at: Duration::ZERO });
+        }
+        cluster.input(1, Input::Uptime(Duration::from_secs(2)));
+
+        cluster.isolated.pop();
+        cluster.tick(2);
+        let timeout = Some(ProposalFailure::Timeout);
+        assert_eq!(cluster.results(1), [(0, timeout.clone()), (1, timeout.clone()), (3, timeout), (2, None)]);
+        assert_eq!(["/0", "/1"].map(|path| cluster.value(0, path)), [None, None]);
+        assert_eq!(cluster.nodes[0].members().iter().count(), 3);
+    }
 }
 
 #[test]

@@ -58,6 +58,15 @@ impl Pending {
         self.all.back().is_some_and(|last| last.number > self.sent)
     }
 
+    /// The number with which the next message begins.
+    pub(super) fn first_unsent(&self) -> Option<u64> {
+        self.all.get(self.sent_count()).map(|proposal| proposal.number)
+    }
+
+    fn sent_count(&self) -> usize {
+        self.all.partition_point(|proposal| proposal.number <= self.sent)
+    }
+
     pub(super) fn push(&mut self, proposal: PendingProposal) {
         let last = self.all.back().map_or(0, |last| last.number).max(self.sent);
         assert!(proposal.number > last, "invariant 1: no message has skipped a new proposal");
@@ -99,7 +108,7 @@ impl Pending {
     /// The next message, if one is due. A long repetition takes several, and gains on the `new_bytes` that were added since the last
     /// one. Each tick has a message while proposals are pending, so that the leader notices the loss of the last ones.
     pub(super) fn next_message(&mut self, new_bytes: u64, tick: u64) -> Option<PeerMessage> {
-        let first = self.all.partition_point(|proposal| proposal.number <= self.sent);
+        let first = self.sent_count();
         let mut budget = if self.is_repeating { new_bytes + MESSAGE_BYTES_MAX } else { u64::MAX };
         let mut entries = Vec::with_capacity(if self.is_repeating { 0 } else { self.all.len() - first });
         let after = self.sent;

@@ -2,7 +2,6 @@
 //!
 //! The assertions name the invariants of `proposals.rs`.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use ringd_storage::ids::Term;
@@ -12,7 +11,6 @@ use ringd_storage::payload::command::Proposal;
 
 use super::pending::PendingProposal;
 use super::{Proposals, is_renewal};
-use crate::event::ClientToken;
 use crate::outcome::{ProposalFailure, ProposalResponse};
 use crate::raft::entries::{Entry, EntryType};
 use crate::raft::numbering::{Reply, Stamp};
@@ -65,13 +63,14 @@ impl Proposals {
     ) {
         assert!(self.is_numbered, "invariant 4: leaders of lower format levels would append a repetition again");
         if self.pending.stamp().term != replica.term().get() {
-            self.drop_abandoned(responses);
             self.pending.begin_term(replica.term(), applied);
             debug_assert!(
                 self.pending.all.iter().all(|proposal| self.waits_for(self.seq_of(proposal.number))),
                 "invariant 3: no proposal moves to a later term after its client has got the answer"
             );
         }
+
+        self.drop_late(responses);
 
         let has_room = !self.pending.is_repeating();
         let mut queued = std::mem::take(&mut self.queued);
@@ -97,7 +96,6 @@ impl Proposals {
         let own = self.pending.stamp();
         match reply {
             Reply::Missing { after } if stamp == own => {
-                self.drop_abandoned(responses);
                 self.pending.go_back_to(after);
                 None
             }
@@ -114,19 +112,6 @@ impl Proposals {
             }
             _ => None,
         }
-    }
-
-    /// Reports that a client no longer waits. Its write counts for the limits as long as it may be on its way, but isn't repeated: the
-    /// client may have made a later write at another member.
-    pub(crate) fn abandon(&mut self, token: ClientToken, tick: u64) {
-        self.abandoned.push_back((token, tick));
-    }
-
-    fn drop_abandoned(&mut self, responses: &mut Vec<ProposalResponse>) {
-        let tokens: BTreeSet<ClientToken> = self.abandoned.drain(..).map(|(token, _)| token).collect();
-        let seqs = self.waiters().filter(|(_, waiter)| tokens.contains(&waiter.token)).map(|(seq, _)| seq).collect();
-        let clients = self.give_up(&seqs).into_iter();
-        responses.extend(clients.map(|token| ProposalResponse::failed(token, ProposalFailure::Timeout)));
     }
 
     /// Stops repeating the proposals that were first sent before `tick`. The node makes its own ones again after a timeout, so they
@@ -155,6 +140,7 @@ impl Proposals {
             let waiter = self.take_waiter(id.seq).expect("only a client's proposal outlives its term");
             self.next_is_from(context);
             self.enqueue(Some(waiter.token), command, at, waiter.since_tick);
+            self.set_deadline(waiter.token, waiter.deadline, waiter.since_tick);
         }
     }
 

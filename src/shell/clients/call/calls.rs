@@ -39,6 +39,10 @@ use crate::shell::memory::reservation::{NoRoom, Reservation};
 use crate::shell::memory::responses::ResponseMemory;
 use crate::shell::memory::watches::WatchMemory;
 
+/// An HTTP/1 client that has left looks like one that has only closed its sending side. The writes of both may leave this member for this
+/// time after their arrival.
+const HALF_CLOSED_PATIENCE: Duration = Duration::from_millis(500);
+
 /// A command for a write in the name of a user, whose permissions are checked again when the entry is applied.
 pub fn in_name_of<'a>(login: Option<&'a Login>, write: Write<'a>) -> Command<'a> {
     match login.map(Login::by) {
@@ -289,16 +293,35 @@ impl Calls {
         self.conn.token(number)
     }
 
-    /// Tells the node that the client has probably left, so that its writes aren't repeated.
-    pub fn abandon_writes(&mut self) {
-        for offset in 0..self.writers.len() as u32 {
-            self.abandon_write(self.writers.first().wrapping_add(offset));
+    /// Gives the writes a deadline, because the client has closed its side of the connection.
+    pub fn limit_writes(&mut self) {
+        for number in self.writers.numbers() {
+            let Some(writer) = self.writers.abandon(number) else { continue };
+            let arrival = match &writer.purpose {
+                WritePurpose::Http(_, context) => Some(context.begun),
+                _ => self.transport.get(writer.call).and_then(|call| call.json_arrival()),
+            };
+            self.set_deadline(self.conn.token(number), arrival.map(|arrival| arrival + HALF_CLOSED_PATIENCE));
         }
     }
 
     fn abandon_write(&mut self, number: u32) {
-        if self.writers.abandon(number) {
-            self.front.member.input(Input::Abandon { token: self.conn.token(number) });
+        if self.writers.abandon(number).is_some() {
+            self.set_deadline(self.conn.token(number), None);
+        }
+    }
+
+    /// Tells the node until when a write may leave this member. With `None`, it may no longer.
+    fn set_deadline(&self, token: ClientToken, deadline: Option<Instant>) {
+        let member = &self.front.member;
+        let at = deadline.map_or(Duration::ZERO, |deadline| member.clock.uptime(deadline));
+        member.input_at(Input::Deadline { token, at }, self.now());
+    }
+
+    /// Passes the deadline of a call to the node, which has just got its write.
+    pub fn pass_deadline(&mut self, call: CallId, token: ClientToken) {
+        if let Some(deadline) = self.get(call).and_then(|call| call.deadline) {
+            self.set_deadline(token, Some(deadline));
         }
     }
 
@@ -307,6 +330,7 @@ impl Calls {
         let token = self.expect_result(call, purpose);
         let trace = self.get(call).and_then(|call| call.trace());
         self.propose_with(token, trace, command);
+        self.pass_deadline(call, token);
     }
 
     /// Like [`Self::propose`], for a call that root of either API may make.
@@ -314,6 +338,7 @@ impl Calls {
         let token = self.expect_result(call, purpose);
         let client = permissions::sign_root_call(self, call);
         self.front.member.propose(token, command, client, self.now());
+        self.pass_deadline(call, token);
     }
 
     /// Proposes a write, and ignores the result.
@@ -422,7 +447,7 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        self.abandon_writes();
+        self.writers.numbers().for_each(|number| self.abandon_write(number));
 
         let mut node = self.front.member.node.borrow_mut();
         for watcher in self.watching.all.keys() {

@@ -127,6 +127,12 @@ impl Call {
         }
     }
 
+    /// When the request of a JSON call has arrived.
+    pub fn json_arrival(&self) -> Option<Instant> {
+        let ResponseFormat::Json(json) = &self.format else { return None };
+        json.context().map(|context| context.begun)
+    }
+
     /// Approximate memory of the parts that count neither as a request nor as a response.
     pub fn memory(&self) -> usize {
         let long = if let State::Long(long) = &self.state { long.memory() } else { 0 };

@@ -64,15 +64,21 @@ impl Writers {
         self.next.wrapping_sub(self.entries.len() as u32)
     }
 
+    /// The numbers from [`Self::first`] on.
+    pub fn numbers(&self) -> impl Iterator<Item = u32> + use<> {
+        let first = self.first();
+        (0..self.entries.len() as u32).map(move |offset| first.wrapping_add(offset))
+    }
+
     pub fn oldest(&self) -> Option<&Writer> {
         self.entries.front()?.as_ref()
     }
 
-    /// Marks a write as abandoned. Returns false if it already is, or if no result is expected.
-    pub fn abandon(&mut self, number: u32) -> bool {
+    /// Marks a write as abandoned. Returns `None` if it already is, or if no result is expected.
+    pub fn abandon(&mut self, number: u32) -> Option<&Writer> {
         let index = number.wrapping_sub(self.first()) as usize;
-        let writer = self.entries.get_mut(index).and_then(Option::as_mut);
-        writer.is_some_and(|writer| !std::mem::replace(&mut writer.is_abandoned, true))
+        let writer = self.entries.get_mut(index)?.as_mut()?;
+        (!std::mem::replace(&mut writer.is_abandoned, true)).then_some(writer)
     }
 
     pub fn remove(&mut self, number: u32) -> Option<Writer> {

@@ -163,7 +163,7 @@ impl Connection {
             if let Some(buffer) = self.input.return_buffer() {
                 buffers.input = buffer;
             }
-            match self.follow(front, progress) {
+            match self.follow(progress) {
                 Next::Wait if has_ended && http1::responses_after_end(&mut self.session) => return Ok(Next::Wait),
                 // The call has ended, and the connection ends with it.
                 Next::Wait if has_ended => return Ok(Next::Continue),

@@ -1,6 +1,7 @@
 //! Checkers of a run. They use only the responses and events that clients have received, and the messages, events and
 //! states of members. They share no code with ringd.
 
+pub(crate) mod departures;
 pub mod events;
 pub mod linear;
 pub(crate) mod proposals;

@@ -78,8 +78,8 @@ impl Detection {
             }
             Mutation::ForgetBase => scenario(SNAPSHOTS, "follower_far_behind_receives_a_snapshot", "has not caught up"),
             Mutation::ExpireLeaseByWallClock => seed(
-                4,
-                "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth",
+                6,
+                "archive,comparisons,few-layers,follower-limit,no-index,prefix-quotas,quota,short-history,values-on-disk,erasures,slow-member,small-disks",
                 "but should last until",
             ),
             Mutation::RenewWithoutRound => Self {
@@ -176,6 +176,7 @@ impl Detection {
             FailoverMutation::RepeatNothing => {
                 ("writes_that_are_lost_with_the_leader_are_repeated", "which is healthy")
             }
+            FailoverMutation::SendAfterDeadline => ("write_whose_client_has_left_is_never_sent", "no longer waits"),
         };
         Self { run: Run::Scenario(FAILOVERS, name), text }
     }
