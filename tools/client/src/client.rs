@@ -361,6 +361,13 @@ impl Client {
         self.try_in_order(call, TimeLimits { per_step, deadline, should_leave: None }, |_| {})
     }
 
+    /// Like [`Client::call`], for an answer that may take any time. A member that is paused, or still starts, would never give it, so the
+    /// member must first answer a request with the usual time limits.
+    pub(crate) fn call_long(&mut self, call: ApiCall<'_>) -> Result<HttpResponse, ClientError> {
+        self.call(&ApiCall { method: "OPTIONS", ..ApiCall::get("/history") })?;
+        self.call(&ApiCall { waits: true, ..call })
+    }
+
     /// Like [`Client::call`] for a watch. The answer is empty if the client has left the member.
     fn call_watch(&mut self, call: &ApiCall<'_>) -> Result<HttpResponse, ClientError> {
         if self.next_check.is_none() || !self.roster.has_choice() {

@@ -22,8 +22,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] contains the message of the server.
     pub fn history(&mut self, path: &str, query: &[(&str, Vec<u8>)]) -> Result<(Vec<Value>, Value), ClientError> {
-        let call = ApiCall { waits: true, ..ApiCall::get(&format!("{path}?{}", encode_form(query))) };
-        let response = self.call(&call)?;
+        let response = self.call_long(ApiCall::get(&format!("{path}?{}", encode_form(query))))?;
         let mut objects = read_objects(&response)?;
         match objects.pop() {
             Some(last) if last["end"] == true => Ok((objects, last)),
@@ -39,8 +38,7 @@ impl Client {
     pub fn erase_history(&mut self, before: &str) -> Result<Value, ClientError> {
         let target = format!("/history?{}", encode_form(&[("before", before.as_bytes().to_vec())]));
         // A repetition with an age or with `now` would erase more.
-        let response =
-            self.call(&ApiCall { method: "DELETE", repeatable: false, waits: true, ..ApiCall::get(&target) })?;
+        let response = self.call_long(ApiCall { method: "DELETE", repeatable: false, ..ApiCall::get(&target) })?;
         if response.status == 405 {
             return Err(ClientError::Refused(
                 "this server can't erase its history: it is an older version of ringd".to_owned(),
@@ -57,7 +55,7 @@ impl Client {
     #[doc(hidden)]
     pub fn preview_erasure(&mut self, before: &str) -> Result<Value, ClientError> {
         let target = format!("/history?{}", encode_form(&[("before", before.into()), ("dry-run", b"true".to_vec())]));
-        let response = self.call(&ApiCall { method: "DELETE", waits: true, ..ApiCall::get(&target) })?;
+        let response = self.call_long(ApiCall { method: "DELETE", ..ApiCall::get(&target) })?;
         let position = read_objects(&response)?.pop().map(|mut report| report["before"].take());
         position.filter(Value::is_object).ok_or_else(|| ClientError::UnexpectedStatus((&response).into()))
     }
@@ -84,8 +82,7 @@ impl Client {
         };
         let reader = PartReader { take: &take_lines, is_used: Cell::new(false) };
         let target = format!("/history?{}", encode_form(query));
-        let call = ApiCall { waits: true, reader: Some(&reader), ..ApiCall::get(&target) };
-        let response = self.call(&call)?;
+        let response = self.call_long(ApiCall { reader: Some(&reader), ..ApiCall::get(&target) })?;
         if response.status == 200 { Ok(()) } else { read_objects(&response).map(drop) }
     }
 }

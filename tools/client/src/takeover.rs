@@ -18,7 +18,7 @@ impl Client {
         let query: Vec<_> = forced.iter().map(|name| ("force", name.as_bytes().to_vec())).collect();
         let (target, method) = (format!("/takeover?{}", encode_form(&query)), if is_dry_run { "GET" } else { "PUT" });
 
-        let response = self.call(&ApiCall { method, repeatable: is_dry_run, waits: true, ..ApiCall::get(&target) })?;
+        let response = self.call_long(ApiCall { method, repeatable: is_dry_run, ..ApiCall::get(&target) })?;
         let refused = |why: &str| Err(ClientError::Refused(why.to_owned()));
         let mut objects = match response.status {
             401 | 403 => refused("the takeover and its checks need root: log in as this user"),
