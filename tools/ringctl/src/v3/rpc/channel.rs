@@ -138,7 +138,8 @@ impl Channel {
         // An error before the request is sent means that no server has received the call.
         let ready = self.requests.clone().ready().await;
         let mut requests = ready.map_err(|error| RpcError::not_connected(error.to_string()))?;
-        let (response, out) = requests.send_request(request, false)?;
+        let (response, out) =
+            requests.send_request(request, false).map_err(|error| RpcError::not_connected(error.to_string()))?;
         self.state.open.set(self.state.open.get() + 1);
         let (response, pending) = (GrpcResponse::Head(response), BytesMut::new());
         Ok(GrpcStream { limits: self.limits, out, response, pending, can_move, state: self.state.clone() })

@@ -180,18 +180,19 @@ async fn supervise(members: Weak<Members>, connection: Connection) {
             continue;
         }
 
-        match connection.check(CHECK_LIMIT).await {
-            Health::Serving => {
-                members.report(connection.endpoint, Health::Serving);
-                continue;
-            }
-            // The calls get errors of their own.
-            Health::Unreachable => return members.failed(&connection, Health::Unreachable),
-            health => members.report(connection.endpoint, health),
+        let health = connection.check(CHECK_LIMIT).await;
+        if health == Health::Unreachable {
+            members.failed(&connection, health);
+        } else {
+            members.report(connection.endpoint, health);
+        }
+        // After GOAWAY, a connection takes no checks, but its streams stay open.
+        if health == Health::Serving || health == Health::Unreachable && !connection.channel.has_calls() {
+            continue;
         }
 
         if let Ok(other) = members.choose().await
-            && other.endpoint != connection.endpoint
+            && (other.endpoint != connection.endpoint || health == Health::Unreachable)
             && members.is_serving(&other)
         {
             if members.is_in_use(&connection) {
