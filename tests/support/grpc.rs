@@ -1,9 +1,9 @@
 //! A gRPC client on one HTTP/2 connection, which can stop reading and cancel calls. It uses the default flow-control windows,
-//! so that large messages have to wait for window updates in both directions.
+//! so that large messages have to wait for window updates in both directions. Like a real client, it connects again after GOAWAY.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -97,16 +97,21 @@ struct State {
     held_back: Option<Vec<u8>>,
     /// Why the connection has ended.
     closed: Option<String>,
+    has_settings: bool,
+    /// The stream numbers in the GOAWAY frames without an error.
+    go_aways: Vec<u32>,
 }
 
 struct Connection {
     state: Mutex<State>,
     changed: Condvar,
     writer: Mutex<TcpStream>,
+    /// `None` if the server has already closed the connection.
+    server: Option<SocketAddr>,
 }
 
-/// A client with one connection, which is closed when the client is dropped.
-pub struct GrpcClient(Arc<Connection>);
+/// A client whose connections are closed when it is dropped. The last connection takes new calls.
+pub struct GrpcClient(Mutex<Vec<Arc<Connection>>>);
 
 /// A call that has begun. Dropping it cancels it.
 pub struct GrpcCall {
@@ -147,25 +152,35 @@ impl GrpcClient {
     }
 
     pub fn on(socket: TcpStream) -> io::Result<Self> {
-        let reader = BufReader::new(socket.try_clone()?);
-        let state = State {
-            calls: BTreeMap::new(),
-            next_stream: 1,
-            window: WINDOW,
-            initial_window: WINDOW,
-            held_back: None,
-            closed: None,
-        };
-        let connection =
-            Arc::new(Connection { state: Mutex::new(state), changed: Condvar::new(), writer: Mutex::new(socket) });
-        connection.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())?;
-        let receiver = Arc::clone(&connection);
-        thread::spawn(move || {
-            let why = receiver.receive(reader).err().map_or_else(|| "closed".to_owned(), |e| e.to_string());
-            receiver.state().closed = Some(why);
-            receiver.changed.notify_all();
-        });
-        Ok(Self(connection))
+        Ok(Self(Mutex::new(vec![Connection::start(socket)?])))
+    }
+
+    fn connections(&self) -> MutexGuard<'_, Vec<Arc<Connection>>> {
+        self.0.lock().expect("no thread panicked while holding the lock")
+    }
+
+    fn current(&self) -> Arc<Connection> {
+        Arc::clone(self.connections().last().expect("a client has a connection"))
+    }
+
+    /// The connection for a new call. If the server has stopped, the call fails on the old connection.
+    fn for_call(&self) -> Arc<Connection> {
+        let last = self.current();
+        let server = last.server.filter(|_| !last.state().go_aways.is_empty());
+        let socket =
+            server.and_then(|server| TcpStream::connect(server).ok()).filter(|socket| socket.set_nodelay(true).is_ok());
+        self.connections().extend(socket.and_then(|socket| Connection::start(socket).ok()));
+        self.current()
+    }
+
+    /// Whether the server has sent its settings on the last connection.
+    pub fn has_settings(&self) -> bool {
+        self.current().state().has_settings
+    }
+
+    /// The stream numbers in the GOAWAY frames on the last connection.
+    pub fn go_aways(&self) -> Vec<u32> {
+        self.current().state().go_aways.clone()
     }
 
     /// Sends the headers of a call.
@@ -184,46 +199,50 @@ impl GrpcClient {
     fn begin_stream(&self, fields: &[(&str, &str)], flags: u8, is_grpc: bool) -> io::Result<GrpcCall> {
         let mut block = Vec::new();
         fields.iter().for_each(|(name, value)| literal(&mut block, name, value));
+        let connection = self.for_call();
         // Locks the writer first, because stream IDs must be sent in ascending order.
-        let mut writer = self.0.writer.lock().expect("no thread panicked while holding the lock");
-        let mut state = self.0.state();
+        let mut writer = connection.writer.lock().expect("no thread panicked while holding the lock");
+        let mut state = connection.state();
         let stream = state.next_stream;
         state.next_stream += 2;
         let window = state.initial_window;
         state.calls.insert(stream, CallProgress { window, is_grpc, ..CallProgress::default() });
         drop(state);
         writer.write_all(&frame(HEADERS, flags, stream, &block))?;
-        Ok(GrpcCall { connection: Arc::clone(&self.0), stream })
+        drop(writer);
+        Ok(GrpcCall { connection, stream })
     }
 
     /// Lets the server send a gigabyte without waiting for window updates.
     pub fn widen_windows(&self) -> io::Result<()> {
         let bytes = (1_u32 << 30).to_be_bytes();
         let setting = [&INITIAL_WINDOW_SIZE[..], &bytes].concat();
-        self.0.send(&[frame(SETTINGS, 0, 0, &setting), frame(WINDOW_UPDATE, 0, 0, &bytes)].concat())
+        self.current().send(&[frame(SETTINGS, 0, 0, &setting), frame(WINDOW_UPDATE, 0, 0, &bytes)].concat())
     }
 
     /// Stops sending window updates. To the server, the client seems to read nothing.
     pub fn stop_reading(&self) {
-        self.0.state().held_back.get_or_insert_default();
+        self.current().state().held_back.get_or_insert_default();
     }
 
     /// After [`Self::stop_reading`], lets the server fill the windows once more.
     pub fn read_one_window(&self) -> io::Result<()> {
-        let updates = self.0.state().held_back.replace(Vec::new()).unwrap_or_default();
-        self.0.send(&updates)
+        let updates = self.current().state().held_back.replace(Vec::new()).unwrap_or_default();
+        self.current().send(&updates)
     }
 
     pub fn resume_reading(&self) -> io::Result<()> {
-        let updates = self.0.state().held_back.take().unwrap_or_default();
-        self.0.send(&updates)
+        let updates = self.current().state().held_back.take().unwrap_or_default();
+        self.current().send(&updates)
     }
 
     /// Closes the connection, which ends all calls.
     pub fn close(&self) {
         // This also ends the thread that receives.
-        if let Ok(writer) = self.0.writer.lock() {
-            writer.shutdown(Shutdown::Both).ok();
+        for connection in self.connections().iter() {
+            if let Ok(writer) = connection.writer.lock() {
+                writer.shutdown(Shutdown::Both).ok();
+            }
         }
     }
 }
@@ -337,6 +356,34 @@ impl Drop for GrpcCall {
 }
 
 impl Connection {
+    fn start(socket: TcpStream) -> io::Result<Arc<Self>> {
+        let reader = BufReader::new(socket.try_clone()?);
+        let state = State {
+            calls: BTreeMap::new(),
+            next_stream: 1,
+            window: WINDOW,
+            initial_window: WINDOW,
+            held_back: None,
+            closed: None,
+            has_settings: false,
+            go_aways: Vec::new(),
+        };
+        let connection = Arc::new(Self {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            server: socket.peer_addr().ok(),
+            writer: Mutex::new(socket),
+        });
+        connection.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())?;
+        let receiver = Arc::clone(&connection);
+        thread::spawn(move || {
+            let why = receiver.receive(reader).err().map_or_else(|| "closed".to_owned(), |e| e.to_string());
+            receiver.state().closed = Some(why);
+            receiver.changed.notify_all();
+        });
+        Ok(connection)
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no thread panicked while holding the lock")
     }
@@ -414,6 +461,7 @@ impl Connection {
                 }
                 SETTINGS if flags & ACK == 0 => {
                     let mut state = self.state();
+                    state.has_settings = true;
                     for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == INITIAL_WINDOW_SIZE) {
                         let value = i64::from(u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]));
                         let by = value - std::mem::replace(&mut state.initial_window, value);
@@ -426,6 +474,10 @@ impl Connection {
                 // After a GOAWAY without an error, the server still completes the calls that have begun.
                 GOAWAY if payload.get(4..8) != Some(&[0; 4]) => {
                     return Err(io::Error::other(format!("GOAWAY {payload:?}")));
+                }
+                GOAWAY => {
+                    let last = u32::from_be_bytes(payload[..4].try_into().map_err(io::Error::other)?);
+                    self.state().go_aways.push(last);
                 }
                 WINDOW_UPDATE => {
                     let by = i64::from(u32::from_be_bytes(payload[..].try_into().map_err(io::Error::other)?));
