@@ -41,7 +41,9 @@ pub mod cluster {
     mod restore_flag;
     mod rounds;
     mod slow_member;
+    mod starting_member;
     mod startup;
+    mod steering;
 }
 
 pub mod console {

@@ -81,6 +81,31 @@ impl Effects {
     }
 }
 
+/// Why a member moves its clients to the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unavailability {
+    /// The member is isolated, or the cluster has no quorum.
+    NoLeader,
+    /// Other members serve, and this one would let requests time out.
+    Stalled,
+    /// Other members serve, and this one needs seconds for a request.
+    Slow,
+}
+
+impl Unavailability {
+    /// Whether other members are known to serve.
+    #[must_use]
+    pub const fn is_lagging(self) -> bool {
+        matches!(self, Self::Stalled | Self::Slow)
+    }
+
+    /// Whether requests that need the quorum can only succeed after a recovery.
+    #[must_use]
+    pub const fn is_stuck(self) -> bool {
+        matches!(self, Self::NoLeader | Self::Stalled)
+    }
+}
+
 /// A change of the node's state for the operator's log, the metrics, and other parts of the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
@@ -127,8 +152,8 @@ pub enum Notice {
     AcknowledgesLate { member: MemberId, after: Duration },
     /// Follows one of these two notices.
     MemberRecovered { member: MemberId },
-    /// The result of [`crate::node::Node::is_unavailable`] has changed.
-    AvailabilityChanged { is_unavailable: bool },
+    /// The result of [`crate::node::Node::unavailability`] has changed.
+    AvailabilityChanged(Option<Unavailability>),
     /// This member can't harm the cluster with its vote anymore. The shell removes the file `tail-cut` durably and reports
     /// [`Input::TailCutFileRemoved`].
     TailCutFileObsolete,

@@ -611,7 +611,7 @@ const TABLE: &[MetricRow] = &[
     ("ringd_syncs_total", "Syncs of the write-ahead log.", Counter(|_, s| float(s.syncs))),
     (
         "ringd_unavailable",
-        "1 while this member refuses requests because it cannot keep up with the cluster, else 0.",
+        "1 while this member moves its clients because it cannot keep up with the cluster or has no leader, else 0.",
         Gauge(|_, s| flag(s.is_unavailable)),
     ),
     (

@@ -153,7 +153,7 @@ export function summary() {
 	for (const member of all) {
 		const cause = slowCause(member, connected);
 		const faults = cause ? [`is slow because of its ${cause}`] : [];
-		if (member.isConnected && last(member).ringd_unavailable) faults.push('refuses requests');
+		if (member.isConnected && last(member).ringd_unavailable) faults.push('moves its clients');
 		if (faults.length) problems.push(`Member ${member.name} ${faults.join(', and ')}: see slow-members.md in the manual.`);
 	}
 	for (const member of connected) {

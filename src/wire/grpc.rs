@@ -233,6 +233,11 @@ impl Inbox {
         self.is_unpacking
     }
 
+    /// Stores all data until [`Inbox::resume`], as during a decompression.
+    pub(crate) const fn pause(&mut self) {
+        self.is_unpacking = true;
+    }
+
     /// Returns the data that has arrived while a message was decompressed, and whether the client has ended the stream. The
     /// caller processes the message first, and then this data.
     pub fn resume(&mut self) -> (Vec<u8>, bool) {

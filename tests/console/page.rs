@@ -163,10 +163,10 @@ fn a_member_with_a_frozen_disk_names_itself_and_the_cause() {
 
     let _frozen = cluster.nodes[0].freeze();
     cluster.grpc(1).put("key", "missed");
-    cluster.wait_for_log(0, "this member refuses requests");
+    cluster.wait_for_log(0, "this member moves its clients");
 
     browser.open(&console_url(&cluster.nodes[0]));
-    browser.wait_for_text(&format!("Member {NAME} is slow because of its disk, and refuses requests"));
+    browser.wait_for_text(&format!("Member {NAME} is slow because of its disk, and moves its clients"));
 }
 
 #[test]

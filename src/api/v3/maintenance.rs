@@ -101,7 +101,7 @@ pub fn push_status(
     }
     if node.state_differs() {
         errors.push(status::STATE_DIFFERS.message.into_owned());
-    } else if node.is_unavailable() {
+    } else if node.is_lagging() {
         errors.push(status::MEMBER_BEHIND.message.into_owned());
     }
 

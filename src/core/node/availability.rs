@@ -1,7 +1,7 @@
-//! Whether this member sends its clients to the others.
+//! Whether this member moves its clients to the others.
 //!
-//! It does so after it has been behind or without a leader for two election timeouts. Only the time counts in which another member serves.
-//! A member that refuses doesn't serve, so a cluster never refuses everything.
+//! It does so after it has been behind a member that serves, or without a leader, for two election timeouts. An isolated member can't
+//! tell whether the others have a quorum, so moving must never fail a client that has nowhere to go.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,30 +9,43 @@ use std::time::Duration;
 use ringd_storage::ids::RaftIndex;
 
 use super::shared::Shared;
-use crate::effects::Notice;
+use crate::effects::{Notice, Unavailability};
 use crate::raft::delays::meter::Meter;
 
 #[derive(Default)]
 pub(super) struct Availability {
     /// For each of the last ticks, the last entry that a serving member had applied, unless this member has caught up with it.
     missed: VecDeque<RaftIndex>,
-    /// Whether this member is more than half-way to refusing.
+    /// For how long the leader or the quorum has been silent. Zero while there is contact.
+    silence: Duration,
+    /// Whether this member is more than half-way to lagging.
     is_behind: bool,
-    is_unavailable: bool,
+    /// Whether this member applies the missed entries within the timeout of a request, although it is behind.
+    is_advancing: bool,
+    state: Option<Unavailability>,
 }
 
 impl Availability {
     pub(super) fn tick(&mut self, shared: &Shared, meter: &Meter, follows_etcd: bool) {
-        // etcd reports nothing, but never refuses either.
+        // etcd reports nothing, but always tries to serve.
         let of_etcd = (follows_etcd && shared.replica.has_leader_contact()).then(|| shared.replica.committed());
         match meter.reports().filter_map(|report| report.serves_at).chain(of_etcd).max() {
             Some(index) => self.missed.push_back(index),
             None => self.missed.clear(),
         }
 
-        if self.lag(shared) > meter.timing.patience() + shared.config.heartbeat {
+        if self.lag(shared) > meter.timing.request_timeout.max(meter.timing.patience()) + shared.config.heartbeat {
             self.missed.pop_front();
+            self.is_advancing = false;
         }
+
+        // The contact ends after an election timeout.
+        self.silence = self.silence.max(meter.timing.patience() / 2) + shared.config.heartbeat;
+    }
+
+    /// Reports that this member has stepped down. A leader needs up to two election timeouts to notice that its quorum is silent.
+    pub(super) fn lose_quorum(&mut self, meter: &Meter) {
+        self.silence = meter.timing.patience();
     }
 
     fn lag(&self, shared: &Shared) -> Duration {
@@ -41,14 +54,26 @@ impl Availability {
 
     /// Follows the entries of each turn, so that a member that has caught up serves at once.
     pub(super) fn update(&mut self, shared: &Shared, meter: &Meter, notices: &mut Vec<Notice>) {
-        let has_leader = shared.replica.has_leader_contact();
-        while self.missed.pop_front_if(|index| has_leader && *index <= shared.machine.applied).is_some() {}
+        if shared.replica.has_leader_contact() {
+            self.silence = Duration::ZERO;
+            while self.missed.pop_front_if(|index| *index <= shared.machine.applied).is_some() {
+                self.is_advancing = true;
+            }
+        }
 
         let (lag, limit) = (self.lag(shared), meter.timing.patience());
+        let is_leaderless = self.silence > limit;
         self.is_behind = lag > limit / 2;
-        let is_unavailable = lag > limit || self.is_unavailable && self.is_behind;
-        if std::mem::replace(&mut self.is_unavailable, is_unavailable) != is_unavailable {
-            notices.push(Notice::AvailabilityChanged { is_unavailable });
+        self.is_advancing &= self.is_behind && !is_leaderless;
+
+        let is_lagging = lag > limit || self.is_behind && self.state.is_some_and(Unavailability::is_lagging);
+        let state = match () {
+            () if is_lagging && self.is_advancing => Some(Unavailability::Slow),
+            () if is_lagging => Some(Unavailability::Stalled),
+            () => is_leaderless.then_some(Unavailability::NoLeader),
+        };
+        if std::mem::replace(&mut self.state, state) != state {
+            notices.push(Notice::AvailabilityChanged(state));
         }
     }
 
@@ -56,7 +81,7 @@ impl Availability {
         self.is_behind
     }
 
-    pub(super) const fn is_unavailable(&self) -> bool {
-        self.is_unavailable
+    pub(super) const fn state(&self) -> Option<Unavailability> {
+        self.state
     }
 }

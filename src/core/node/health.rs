@@ -7,6 +7,7 @@ use ringd_storage::payload::FormatLevel;
 
 use super::Node;
 use super::shared::Shared;
+use crate::effects::Unavailability;
 use crate::etcd::trial::{Program, Stage};
 use crate::raft::delays::MemberDelay;
 use crate::raft::delays::report::Report;
@@ -23,10 +24,16 @@ impl Node {
         self.handover.meter.by_cause().collect()
     }
 
-    /// Whether requests that need the quorum must be refused, because other members can serve them and this one can't.
+    /// Why this member moves its clients to the others, if it does.
     #[doc(hidden)]
-    pub const fn is_unavailable(&self) -> bool {
-        self.availability.is_unavailable()
+    pub const fn unavailability(&self) -> Option<Unavailability> {
+        self.availability.state()
+    }
+
+    /// See [`Unavailability::is_lagging`].
+    #[doc(hidden)]
+    pub fn is_lagging(&self) -> bool {
+        self.unavailability().is_some_and(Unavailability::is_lagging)
     }
 
     /// What this member adds to its answers to another member's probes, if that member can read it.
@@ -48,8 +55,12 @@ impl Node {
         self.handover.meter.receive(member, report);
     }
 
-    pub(super) fn tick_health(&mut self) {
+    pub(super) fn tick_health(&mut self, has_lost_quorum: bool) {
         if self.start.is_published() {
+            if has_lost_quorum {
+                self.availability.lose_quorum(&self.handover.meter);
+            }
+
             let follows_etcd = self.program_of(self.leader()) == Program::Etcd;
             self.availability.tick(&self.shared, &self.handover.meter, follows_etcd);
         }
@@ -78,7 +89,7 @@ impl Node {
 
     fn is_current_voter(&self) -> bool {
         let has_state = self.start.is_published() && !self.is_blocked() && self.stage() != Stage::Differs;
-        has_state && !self.is_unavailable() && self.is_voter(self.shared.config.id)
+        has_state && !self.is_lagging() && self.is_voter(self.shared.config.id)
     }
 
     fn serves_with_quorum(&self) -> bool {

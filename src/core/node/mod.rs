@@ -8,7 +8,7 @@
 //! | part | decides |
 //! |---|---|
 //! | `admission`, `memory` | whether a write fits the quotas, the memory and the log, and when the state has outgrown this member |
-//! | `availability`, `health` | when a lagging member refuses requests, and how much later leases expire under a slow leader |
+//! | `availability`, `health` | when a member moves its clients, and how much later leases expire under a slow leader |
 //! | `start`, `log_reads` | when the member serves clients, and which entries are read from the WAL |
 //! | `values`, `comparison` | what happens if an entry needs a lost value, or if the state differs from the majority |
 //! | `erasure` | when the key history is erased |
@@ -316,9 +316,10 @@ impl Node {
 
     fn tick(&mut self) {
         self.shared.tick += 1;
+        let was_leader = self.is_leader();
         self.shared.replica.tick();
         self.expire_writes();
-        self.tick_health();
+        self.tick_health(was_leader && !self.is_leader());
         let lag = self.renewal_lag();
         self.handover.tick_delay = self.expiry.tick(&mut self.shared, lag);
         if !self.is_in_trial() {

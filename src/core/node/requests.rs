@@ -261,10 +261,10 @@ impl Node {
         }
     }
 
-    /// Answers the reads whose entries are applied, and fails those that have waited for too long or would do so.
+    /// Answers the reads whose entries are applied, and fails those that have waited for too long.
     pub(super) fn end_reads(&mut self, effects: &mut Effects) {
         self.reads.applied(self.shared.machine.applied, &mut effects.reads_ready);
-        if let Some(oldest) = self.is_unavailable().then_some(u64::MAX).or(self.oldest_request_tick()) {
+        if let Some(oldest) = self.oldest_request_tick() {
             self.reads.expire(oldest, &mut effects.reads_failed);
         }
         self.start.end_read(effects);

@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use glommio::sync::Semaphore;
+
 use super::call::responder::Responder;
 use super::connection::table::ConnectionTable;
 use super::fan_out::FanOut;
@@ -14,6 +16,7 @@ use super::service::v3::kv::KEYS_AT_ONCE;
 use super::version;
 use crate::api::v3::rpc::Method;
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
+use crate::core::effects::Unavailability;
 use crate::metrics::CallName;
 use crate::shell::auth::access::AccessControl;
 use crate::shell::auth::failures::FailedLogins;
@@ -99,6 +102,8 @@ pub struct Frontend {
     pub leader_connections: LeaderConnections,
     is_ready: Cell<bool>,
     is_stopping: Cell<bool>,
+    /// Closed when the process stops. It never has permits.
+    running: Semaphore,
 }
 
 /// Settings of the front end.
@@ -159,6 +164,7 @@ impl Frontend {
             large_gets: LargeSlots::default(),
             is_ready: Cell::new(false),
             is_stopping: Cell::new(false),
+            running: Semaphore::new(0),
             member,
         }))
     }
@@ -181,10 +187,21 @@ impl Frontend {
         self.member.node.borrow().state_differs()
     }
 
-    /// Whether requests that need the quorum are refused, because only other members can serve them.
+    /// Why this member moves its clients to the others, if it does.
     #[inline]
-    pub fn is_unavailable(&self) -> bool {
-        self.member.node.borrow().is_unavailable()
+    pub fn unavailability(&self) -> Option<Unavailability> {
+        self.member.node.borrow().unavailability()
+    }
+
+    /// See [`Unavailability::is_lagging`].
+    pub fn is_lagging(&self) -> bool {
+        self.member.node.borrow().is_lagging()
+    }
+
+    /// See [`Unavailability::is_stuck`].
+    #[inline]
+    pub fn is_stuck(&self) -> bool {
+        self.unavailability().is_some_and(Unavailability::is_stuck)
     }
 
     /// Whether etcd can start on this member's data directory.
@@ -219,7 +236,13 @@ impl Frontend {
     /// Closes all connections after the requests in progress.
     pub fn begin_stop(&self) {
         self.is_stopping.set(true);
+        self.running.close();
         self.wake_all();
+    }
+
+    /// Waits for [`Frontend::begin_stop`].
+    pub async fn wait_for_stop(&self) {
+        drop(self.running.acquire(1).await);
     }
 
     /// Makes all connections check again what they wait for.

@@ -415,8 +415,8 @@ impl LocalMember {
             Notice::MemberSlow(delay) => slowness::log_slow(&self.node.borrow(), delay),
             Notice::AcknowledgesLate { member, after } => slowness::log_late(&self.node.borrow(), *member, *after),
             Notice::MemberRecovered { member } => slowness::log_recovery(&self.node.borrow(), *member),
-            Notice::AvailabilityChanged { is_unavailable } => {
-                slowness::log_availability(*is_unavailable);
+            Notice::AvailabilityChanged(state) => {
+                slowness::log_availability(*state);
                 self.outbox.wake_all();
             }
             Notice::SnapshotInstalled { index } => {

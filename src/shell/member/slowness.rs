@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ringd_storage::ids::MemberId;
 
+use crate::core::effects::Unavailability;
 use crate::core::node::Node;
 use crate::core::raft::delays::{Cause, MemberDelay};
 
@@ -46,10 +47,12 @@ pub(super) fn log_handover(node: &Node, to: MemberId, stalled_ms: u64) {
     tracing::warn!(%to, stalled_ms, "{why}; handing leadership over");
 }
 
-pub(super) fn log_availability(is_unavailable: bool) {
-    if is_unavailable {
-        tracing::warn!("this member refuses requests, because it lags behind members that can serve them; {MANUAL}");
-    } else {
-        tracing::info!("this member accepts requests again");
-    }
+pub(super) fn log_availability(state: Option<Unavailability>) {
+    let why = match state {
+        None => return tracing::info!("this member keeps its clients again"),
+        Some(Unavailability::NoLeader) => "it has no leader",
+        Some(Unavailability::Stalled) => "it stalls behind members that can serve them",
+        Some(Unavailability::Slow) => "it lags behind members that can serve them",
+    };
+    tracing::warn!("this member moves its clients, because {why}; {MANUAL}");
 }

@@ -29,6 +29,10 @@ pub const BLOCK_BYTES_MAX: usize = HEADER_LIST_BYTES_MAX;
 /// Some frames don't reduce the budget if they have at least this size: CONTINUATION, because [`BLOCK_BYTES_MAX`]
 /// allows only a few of them, and DATA for a closed stream, because the rest of a rejected request can be long.
 const FREE_BYTES: usize = 1 << 10;
+/// The data of the ping between the two GOAWAY frames.
+const LEAVING_PING: &[u8; 8] = b"leaving.";
+/// The second GOAWAY frame waits for the answer to that ping for this time, and at most a second longer.
+const LEAVING_SECONDS: u32 = 2;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Http2Event<'i, T> {
@@ -113,6 +117,8 @@ pub struct Http2Connection<T> {
     /// There are no new requests, because GOAWAY was sent by a server or received by a client, or a client has used all
     /// stream IDs.
     pub(super) is_leaving: bool,
+    /// The second of [`Http2Connection::begin_leaving`].
+    leaving_since: Option<u32>,
     /// Maximum number of open streams.
     pub(super) streams_max: usize,
     pub(super) is_client: bool,
@@ -166,6 +172,7 @@ impl<T: Default> Http2Connection<T> {
             last_stream: StreamId::CONNECTION,
             window_used: 0,
             is_leaving: false,
+            leaving_since: None,
             streams_max,
             is_client: false,
             is_held_back: false,
@@ -337,6 +344,8 @@ impl<T: Default> Http2Connection<T> {
                     if !self.budget.ping(!self.streams.is_empty()) {
                         return connection_error(ErrorCode::EnhanceYourCalm, "too_many_pings");
                     }
+                } else if payload == LEAVING_PING && self.leaving_since.is_some() {
+                    self.leave(out);
                 }
             }
             kind::WINDOW_UPDATE => return self.window_update(frame.stream, payload, out),
@@ -674,6 +683,33 @@ impl<T: Default> Http2Connection<T> {
         if !std::mem::replace(&mut self.is_leaving, true) {
             push_go_away(out, self.last_stream, ErrorCode::NoError, "");
         }
+    }
+
+    /// Like [`Http2Connection::leave`], but still accepts the requests that are on their way (RFC 9113, section 6.8). gRPC repeats a
+    /// refused call only once. The caller must call [`Http2Connection::continue_leaving`] each second.
+    pub(crate) fn begin_leaving(&mut self, out: &mut Vec<u8>) {
+        if self.leaving_since.is_none() && !self.is_leaving {
+            self.leaving_since = Some(self.budget.second());
+            push_go_away(out, StreamId::new(u32::MAX), ErrorCode::NoError, "");
+            push(out, kind::PING, 0, StreamId::CONNECTION, LEAVING_PING);
+        }
+    }
+
+    /// Stops waiting for a client that doesn't confirm [`Http2Connection::begin_leaving`].
+    pub(crate) fn continue_leaving(&mut self, out: &mut Vec<u8>) {
+        if self.leaving_since.is_some_and(|since| self.budget.second().wrapping_sub(since) > LEAVING_SECONDS) {
+            self.leave(out);
+        }
+    }
+
+    /// Whether the connection is between the two steps of leaving.
+    pub(crate) const fn awaits_confirmation(&self) -> bool {
+        self.leaving_since.is_some() && !self.is_leaving
+    }
+
+    /// Whether no request is open, and none can follow.
+    pub(crate) fn has_left(&self) -> bool {
+        self.is_leaving && self.streams.is_empty()
     }
 
     /// Sends a ping to check whether the peer is alive. Anything that the peer sends is an answer.

@@ -105,6 +105,7 @@ impl Conversation {
                 kind::SETTINGS if head.has(flag::ACK) => "SETTINGS ack".to_owned(),
                 kind::SETTINGS => format!("SETTINGS {}", payload.len()),
                 kind::PING if head.has(flag::ACK) => format!("PING ack {}", payload.escape_ascii()),
+                kind::PING if !head.has(flag::ACK) => "PING".to_owned(),
                 kind::GOAWAY => format!("GOAWAY {} {} {}", code(0), code(4), String::from_utf8_lossy(&payload[8..])),
                 kind::WINDOW_UPDATE => format!("WINDOW_UPDATE {}", payload.len()),
                 other => panic!("the server sent a frame of kind {other}"),
@@ -649,6 +650,37 @@ fn requests_end_after_goaway() {
     respond(&mut conversation, 1, 5);
     assert_eq!(conversation.frames().len(), 3);
     assert_eq!(conversation.server.open_streams(), 0);
+}
+
+#[test]
+fn requests_on_their_way_are_accepted_until_the_client_confirms_goaway_or_is_late() {
+    for confirms in [true, false] {
+        let (mut conversation, head) = (Conversation::new(), get(&[]));
+        conversation.server.begin_leaving(&mut conversation.out);
+        conversation.server.begin_leaving(&mut conversation.out);
+        let frames = conversation.frames();
+        assert!(
+            frames.len() == 2 && frames[0] == "GOAWAY 2147483647 0 " && frames[1].starts_with("PING"),
+            "{frames:?}"
+        );
+
+        conversation.second = 2;
+        conversation.frames_in(&[(kind::PING, flag::ACK, 0, &[0; 8]), (kind::HEADERS, WHOLE, 1, &head)]).unwrap();
+        conversation.server.continue_leaving(&mut conversation.out);
+        assert!(conversation.server.awaits_confirmation());
+
+        if confirms {
+            conversation.frames_in(&[(kind::PING, flag::ACK, 0, b"leaving.")]).unwrap();
+        } else {
+            conversation.server.tick(3);
+            conversation.server.continue_leaving(&mut conversation.out);
+        }
+        assert_eq!(conversation.frames(), ["GOAWAY 1 0 "]);
+        assert!(!conversation.server.has_left());
+
+        respond(&mut conversation, 1, 5);
+        assert!(conversation.server.has_left());
+    }
 }
 
 #[test]

@@ -208,7 +208,7 @@ impl Simulation {
         // Requests expire at the tick after their timeout.
         let is_healthy = healthy_ticks[at] > node.config().request_timeout_ticks + 1;
         if is_healthy
-            && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty() || node.is_unavailable())
+            && (effects.answers.iter().any(has_failed) || !effects.reads_failed.is_empty() || node.is_lagging())
         {
             self.fail(FailureClass::Liveness, format!("a request fails at host {host}, which is healthy"));
         }

@@ -75,10 +75,10 @@ fn measure(program: &Path) -> f64 {
     report(&format!("{name}, next 20 s"), &outcomes[EARLY..])
 }
 
-/// gRPC repeats a refused write only once, and may choose the same member again.
+/// A busy machine makes some requests slow.
 #[test]
 fn few_requests_suffer_from_a_dead_disk() {
-    assert!(measure(&ringd_program()) < 10.0);
+    assert!(measure(&ringd_program()) < 2.0);
 }
 
 #[test]

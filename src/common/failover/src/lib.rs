@@ -18,7 +18,7 @@ pub const CHECK_LIMIT: Duration = Duration::from_secs(2);
 pub const CHECK_PATH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
 /// The error with which members reject a request before it has any effect.
 pub const NO_LEADER: &str = "etcdserver: no leader";
-/// Like [`NO_LEADER`], from a member that knows that others can serve.
+/// Like [`NO_LEADER`], from a member with ringd 0.5.0 that knows that others can serve.
 #[doc(hidden)]
 pub const REFUSED: &str =
     "etcdserver: this member can't keep up with the cluster, and has refused the request: use another member";

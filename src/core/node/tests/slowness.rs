@@ -1,7 +1,9 @@
 //! Handovers because the leader is slow. The simulator has the cases that need a load.
 
 use super::*;
+use crate::effects::Unavailability;
 use crate::raft::delays::Cause;
+use crate::raft::delays::report::Report;
 
 /// Lets ticks pass in which the members exchange probes. A round trip takes the sum of both members' `link_ms`.
 fn probe(cluster: &mut TestCluster, link_ms: [u64; 3], ticks: usize) {
@@ -225,4 +227,47 @@ fn a_leader_stays_if_the_disks_of_its_followers_stall_too() {
     assert!(cluster.nodes[0].is_leader());
     stall(&mut cluster, 800..=1000);
     assert!(!cluster.nodes[0].is_leader());
+}
+
+/// The number of ticks after which a node has become unavailable, with the reason.
+fn ticks_until_unavailable(cluster: &mut TestCluster, node: usize) -> (u64, Unavailability) {
+    let tick = |ticks| {
+        cluster.tick(1);
+        Some(ticks).zip(cluster.nodes[node].unavailability())
+    };
+    (1..100).find_map(tick).expect("a change")
+}
+
+#[test]
+fn an_isolated_member_moves_its_clients_after_about_two_election_timeouts() {
+    for (node, ticks) in [(0, 11..=21), (1, 19..=22)] {
+        let mut cluster = TestCluster::of_three();
+        cluster.tick(3);
+        cluster.isolated.push(node);
+        let (after, state) = ticks_until_unavailable(&mut cluster, node);
+        assert!(ticks.contains(&after) && state == Unavailability::NoLeader, "{after} {state:?}");
+
+        cluster.isolated.pop();
+        cluster.tick(3);
+        assert!(cluster.nodes.iter().all(|node| node.unavailability().is_none()));
+    }
+}
+
+#[test]
+fn a_member_that_applies_entries_within_the_timeout_is_slow_and_not_stalled() {
+    for (lag_ticks, expected) in [(15, None), (40, Some(Unavailability::Slow)), (90, Some(Unavailability::Stalled))] {
+        let mut cluster = TestCluster::of_three();
+        probe(&mut cluster, [1; 3], 20);
+        let leader = cluster.nodes[0].report_for(MemberId::new(2)).expect("a report");
+
+        // Each tick has a write, and the leader claims to have applied the writes of the next ticks, too.
+        for seq in 0..120 {
+            cluster.put(0, seq, "/a", "v", None);
+            let serves_at = Some(RaftIndex::new(cluster.nodes[0].applied().get() + lag_ticks));
+            let report = Box::new(Report { serves_at, ..leader.clone() });
+            cluster.input(1, Input::PeerReport { member: MemberId::new(1), report });
+            cluster.tick(1);
+        }
+        assert_eq!(cluster.nodes[1].unavailability(), expected, "{lag_ticks}");
+    }
 }

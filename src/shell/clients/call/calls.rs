@@ -14,7 +14,6 @@ use ringd_storage::payload::client::TraceId;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 
-use super::failure::REFUSED;
 use super::results::{FoundValues, WorkResult};
 use super::state::{Call, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer, Writers};
@@ -31,9 +30,10 @@ use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::{permissions, unavailable};
+use crate::shell::clients::service::permissions;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
+use crate::shell::clients::transport::steering;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::{NoRoom, Reservation};
 use crate::shell::memory::responses::ResponseMemory;
@@ -132,6 +132,8 @@ pub struct Calls {
     pub text_values: Option<Result<FoundValues, Status>>,
     /// Number of calls for which [`Call::has_no_end`] is true.
     pub endless: usize,
+    /// When the input that is being processed has arrived, if that was before the node has started.
+    pub early_arrival: Option<Instant>,
 }
 
 impl Calls {
@@ -151,6 +153,7 @@ impl Calls {
             last_token: None,
             text_values: None,
             endless: 0,
+            early_arrival: None,
         }
     }
 
@@ -260,9 +263,12 @@ impl Calls {
     }
 
     /// Like [`Calls::admit`], for a call of the v3 API. Returns false if the call has to wait.
-    pub fn admit_v3(&self, write: ClientWrite<'_>, bytes: usize) -> Result<bool, Status> {
+    pub fn admit_v3(&mut self, id: CallId, write: ClientWrite<'_>, bytes: usize) -> Result<bool, Status> {
         match self.admit(write, bytes) {
-            verdict if unavailable::refuses_write(self.front, verdict) => Err(REFUSED),
+            // A lack of space and an alarm keep their own errors, which name the remedy.
+            Ok(()) | Err(Obstacle::Later | Obstacle::Overload) if steering::must_return(self, id) => {
+                Err(steering::REPEAT)
+            }
             Ok(()) => Ok(true),
             Err(Obstacle::Later) => Ok(false),
             Err(Obstacle::DiskFull | Obstacle::OverQuota) => Err(status::NO_SPACE),
@@ -275,8 +281,8 @@ impl Calls {
     }
 
     /// Calls `propose` if a change of members or alarms can be proposed for a call of the v3 API.
-    pub fn administrate(&mut self, bytes: usize, propose: impl FnOnce(&mut Self)) -> CallResult {
-        if !self.admit_v3(ClientWrite::Administration, bytes)? {
+    pub fn administrate(&mut self, id: CallId, bytes: usize, propose: impl FnOnce(&mut Self)) -> CallResult {
+        if !self.admit_v3(id, ClientWrite::Administration, bytes)? {
             return Ok(Next::AfterRoom);
         }
         propose(self);

@@ -11,9 +11,6 @@ use crate::shell::host::clock;
 pub const NO_ROOM_AT_LEADER: &str = "etcdserver: the log of the leader has no room for this request, which has had no effect; \
                                      check the leader's disk space and its --max-request-bytes";
 
-/// Only for calls that have had no effect: gRPC clients get `REFUSED_STREAM` instead, and then repeat even a write.
-pub const REFUSED: Status = Status::fixed(Code::Unavailable, ringd_failover::REFUSED);
-
 /// Describes why a request without a result has timed out.
 pub fn timed_out(front: &Frontend, begun: Instant) -> TimedOutRequest {
     let now = clock::monotonic();

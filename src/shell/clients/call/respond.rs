@@ -4,7 +4,6 @@
 //! response.
 
 use super::calls::Calls;
-use super::failure::REFUSED;
 use super::responder::Responder;
 use super::state::{Call, ResponseFormat};
 use crate::api::v3::response::ResponsePieces;
@@ -13,10 +12,10 @@ use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::transport::json::{self, Incomplete, JsonResponse};
+use crate::shell::clients::transport::steering;
 use crate::wire::grpc::{self, GrpcCall};
 use crate::wire::http2::byte_queue::ByteQueue;
 use crate::wire::http2::connection::Http2Connection;
-use crate::wire::http2::frame::ErrorCode;
 
 /// The messages of [`Calls::send_all`].
 pub struct Messages<'a> {
@@ -187,6 +186,7 @@ impl Calls {
 
     /// Ends a call with an error.
     pub fn reject(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
+        steering::precede_error(self, id, status, out);
         self.end(id, out, Some(status));
     }
 
@@ -197,7 +197,6 @@ impl Calls {
             let call = http.kept(id).map(std::mem::take);
             match error {
                 None => grpc::finish(http, id, &grpc, out),
-                Some(status) if *status == REFUSED => http.reset(id, ErrorCode::RefusedStream, out).is_some(),
                 Some(status) => grpc::reject(http, id, &grpc, out, status),
             };
             if let Some(call) = call {

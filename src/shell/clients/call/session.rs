@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::calls::{Calls, Next, Starved};
-use super::failure::{REFUSED, timed_out};
+use super::failure::timed_out;
 use super::long::{Lifetime, Wakeup};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
@@ -39,8 +39,9 @@ use crate::shell::clients::service::v2;
 use crate::shell::clients::service::v3::{
     auth, cluster, election, hash, health, kv, lease, lease_list, locks, maintenance, range_stream, snapshot, watch,
 };
-use crate::shell::clients::service::{differing, permissions, unavailable};
+use crate::shell::clients::service::{differing, permissions};
 use crate::shell::clients::transport::json::{JsonCall, JsonResponse, read_messages};
+use crate::shell::clients::transport::steering;
 use crate::shell::host::clock;
 use crate::shell::memory::requests::KeptMessage;
 use crate::shell::memory::reservation::Reservation;
@@ -150,8 +151,6 @@ pub struct Session {
     auth_versions: Versions,
     /// The value of `LocalMember::differences` when the calls in progress began.
     differences: u64,
-    /// Whether the node was unavailable in the last step. No stream has begun since then.
-    was_unavailable: bool,
 }
 
 impl Session {
@@ -169,7 +168,6 @@ impl Session {
             unpacking: 0,
             outcomes: Vec::new(),
             needs_leader: false,
-            was_unavailable: false,
             auth_versions: Versions::default(),
         }
     }
@@ -179,27 +177,56 @@ impl Session {
         let calls = &mut self.calls;
         let begun = calls.front.now.get();
         metrics::add(&calls.counts(method).started, 1);
+        let is_ready = calls.front.is_ready();
         let Some(call) = calls.get(id) else { return };
         call.open = Some((method, begun));
+
+        if is_ready {
+            self.accept_call(id, method, out);
+        } else {
+            // The connection is still read, so that a cancellation or the deadline ends the call.
+            call.state = State::Receiving(method);
+            call.inbox.pause();
+            calls.stalled.push_back(id);
+        }
+    }
+
+    /// Lets a call receive its messages, or rejects it.
+    fn accept_call(&mut self, id: CallId, method: Method, out: &mut Vec<u8>) {
+        let Some(call) = self.calls.get(id) else { return };
         call.state = match method {
             Method::Watch => State::Watching(Box::default()),
             Method::LeaseKeepAlive => State::KeepingAlive(lease::Renewals::default()),
             _ => State::Receiving(method),
         };
 
-        let needs_leader = call.needs_leader;
-        let has_no_end = call.has_no_end();
-        calls.endless += usize::from(has_no_end);
-        if calls.front.state_differs() && differing::rejects_call(method) {
-            calls.reject(id, &status::STATE_DIFFERS, out);
-        } else if let Some(status) = unavailable::rejection_at_start(calls.front, method, needs_leader) {
-            calls.reject(id, &status, out);
+        let (needs_leader, is_resumed, has_no_end) = (call.needs_leader, steering::is_resumed(call), call.has_no_end());
+        self.calls.endless += usize::from(has_no_end);
+
+        let front = self.calls.front;
+        if front.state_differs() && differing::rejects_call(method) {
+            self.calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
             self.needs_leader |= method.kind() != CallKind::Unary;
-            if !calls.front.member.node.borrow().expects_leader() {
-                calls.reject(id, &status::NO_LEADER, out);
+            // This member may have ended the stream before, which then keeps the time limit of an open one.
+            let may_wait = is_resumed && front.unavailability().is_some() && !self.time_without_leader_left().is_zero();
+            if !(front.member.node.borrow().expects_leader() || may_wait) {
+                self.calls.reject(id, &status::NO_LEADER, out);
             }
         }
+    }
+
+    /// Continues a call that has begun before this member served clients.
+    fn resume_early(&mut self, id: CallId, method: Method, out: &mut Vec<u8>) {
+        if !self.calls.front.is_ready() {
+            return self.calls.stalled.push_back(id);
+        }
+
+        self.accept_call(id, method, out);
+        let Some(call) = self.open_call(id) else { return };
+        let (received, is_last) = call.inbox.resume();
+        call.inbox_memory = None;
+        self.receive(id, &received, is_last, out);
     }
 
     /// Processes data of a v3 call: messages with length prefixes. `is_last` tells that the client has sent everything.
@@ -391,6 +418,9 @@ impl Session {
             Err(status) => return calls.reject(id, &etcd_status(method, status), out),
             Ok(next) => next,
         };
+        if matches!(next, Next::AfterRound(_)) && steering::must_return(calls, id) {
+            return calls.reject(id, &steering::REPEAT, out);
+        }
 
         let Ok(message) = KeptMessage::new(&calls.conn.requests, message) else {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
@@ -530,7 +560,7 @@ impl Session {
         let calls = &mut self.calls;
         let token = metadata.token.map(|text| ShownToken::again(&mut calls.last_token, &text));
         let timeout = metadata.timeout.and_then(|text| read_timeout(&text));
-        let deadline = timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
+        let deadline = timeout.and_then(|timeout| context.begun.checked_add(timeout));
         let format = JsonResponse::new(method, body.is_some().then_some(context), trace);
         let is_stream = method.kind() != CallKind::Unary;
         metrics::add(&calls.front.member.metrics.client_versions.of(None, is_stream), 1);
@@ -591,11 +621,6 @@ impl Session {
             differing::end_calls(calls, out);
         }
 
-        let is_unavailable = calls.front.is_unavailable();
-        if !std::mem::replace(&mut self.was_unavailable, is_unavailable) && is_unavailable {
-            unavailable::end_streams(calls, out);
-        }
-
         calls.check_permissions();
         let conn = Rc::clone(&calls.conn);
         if conn.results.has_news.replace(false) || !self.outcomes.is_empty() {
@@ -634,6 +659,7 @@ impl Session {
             let id = self.calls.stalled.pop_front().expect("the untried calls are stalled");
             match self.calls.state(id) {
                 Some(State::Long(_)) => self.calls.wake(id, Wakeup::Admission, out),
+                Some(&mut State::Receiving(method)) => self.resume_early(id, method, out),
                 _ => self.resume(id, None, out),
             }
         }
@@ -714,12 +740,9 @@ impl Session {
 
     fn round_ended(&mut self, id: CallId, is_confirmed: bool, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
-        let is_refused = !is_confirmed && calls.front.is_unavailable();
         match calls.state(id) {
             None => {}
             Some(State::WaitingText(_)) => self.resume(id, Some(is_confirmed), out),
-            Some(State::Waiting(..)) if is_refused => calls.reject(id, &REFUSED, out),
-            Some(_) if is_refused => calls.reject(id, &status::MEMBER_BEHIND, out),
             Some(_) if !is_confirmed => {
                 let front = calls.front;
                 let begun = calls.get(id).and_then(|call| call.open).map_or(front.now.get(), |(_, begun)| begun);
@@ -795,6 +818,11 @@ impl Session {
         for id in self.calls.calls_where(is_affected) {
             self.calls.wake(id, Wakeup::Permissions, out);
         }
+    }
+
+    /// The calls that wait for the result of a round.
+    pub fn readers(&self) -> impl Iterator<Item = CallId> {
+        self.rounds.iter().flat_map(|round| &round.calls).copied()
     }
 
     fn begin_round(&mut self, calls: Vec<CallId>) -> u32 {

@@ -88,6 +88,8 @@ pub struct Call {
     pub last_write: Option<u32>,
     /// The client wants an error if the member knows no leader.
     pub needs_leader: bool,
+    /// The call comes from etcd's Go client, which names its version.
+    pub is_from_go: bool,
     /// A ReadIndex has succeeded since the waiting request arrived.
     pub is_current: bool,
     /// The token that the client has sent.
@@ -166,7 +168,7 @@ pub enum State {
     /// The response is complete, or a write is in progress.
     #[default]
     Served,
-    /// The request isn't complete.
+    /// The request isn't complete, or its data stays in [`Call::inbox`] until this member serves clients.
     Receiving(Method),
     /// The request waits for room for its write or response, for a task, or for ReadIndex.
     /// Then it is served again.

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt as _};
 
+use super::pre_start::EarlyInput;
 use super::ready;
 use super::table::{ConnectionHandle, TableEntry};
 use super::watch_share::WatchShare;
@@ -110,7 +111,7 @@ struct Connection {
 
 impl Connection {
     fn memory(&self) -> usize {
-        let buffers = self.input.capacity() + self.out.capacity();
+        let buffers = self.input.capacity() + self.out.capacity() + self.http2.as_deref().map_or(0, Http2State::memory);
         CONNECTION_BYTES + buffers + self.stream.memory() + self.session.calls.memory()
     }
 
@@ -143,7 +144,7 @@ impl Connection {
                     Poll::Pending if round > 0 => return Ok(Next::Wait),
                     Poll::Pending => {
                         if let Some(phase) = self.entry.conn.deadline.overdue() {
-                            return Ok(self.time_out(front, phase));
+                            return Ok(self.time_out(phase));
                         }
                     }
                 }
@@ -157,7 +158,7 @@ impl Connection {
             // HTTP/1 reads nothing while writes are in progress.
             let calls = &mut self.session.calls;
             if !calls.writers.is_empty() && self.stream.socket().poll_end(&Context::from_waker(&self.waker)) {
-                calls.abandon_writes();
+                calls.limit_writes();
             }
 
             if let Some(buffer) = self.input.return_buffer() {
@@ -195,7 +196,7 @@ impl Connection {
     }
 
     /// Applies the decision of the transport.
-    fn follow(&mut self, front: &'static Frontend, progress: Progress) -> Next {
+    fn follow(&mut self, progress: Progress) -> Next {
         match progress {
             Progress::Wait { reads } => {
                 self.reads = reads;
@@ -215,7 +216,7 @@ impl Connection {
             }
             Progress::MemberStream(opening) => Next::Member(opening),
             Progress::Http2 => {
-                let (transport, state) = http2::begin(front, &mut self.out);
+                let (transport, state) = http2::begin(&self.session.calls, &mut self.out);
                 self.session.calls.transport = transport;
                 self.http2 = Some(Box::new(state));
                 // The input begins with the preface.
@@ -226,16 +227,16 @@ impl Connection {
     }
 
     /// Ends a connection whose client was too slow.
-    fn time_out(&mut self, front: &'static Frontend, phase: Phase) -> Next {
+    fn time_out(&mut self, phase: Phase) -> Next {
         let progress = match (&self.http2, phase) {
-            (Some(_), _) => http2::go_away(&mut self.session, &mut self.out),
+            (Some(_), _) => http2::time_out(&mut self.session, phase, &mut self.out),
             (None, Phase::Head | Phase::Body) => {
                 self.out.extend_from_slice(REQUEST_TIMEOUT);
                 Progress::Close
             }
             (None, _) => return Next::Closed,
         };
-        self.follow(front, progress)
+        self.follow(progress)
     }
 
     /// Sends the output. Returns false if the socket hasn't accepted everything.
@@ -291,8 +292,8 @@ impl Engine {
         Rc::new(Self { front, serve_member, connections: RefCell::default(), evicted_in: Cell::new(None) })
     }
 
-    /// Adds a connection, on which `received` has arrived already. Its listener counts the references to `counted`.
-    pub fn add(&self, stream: Stream, audience: Audience, counted: Weak<()>, received: Vec<u8>) {
+    /// Adds a connection, on which `early` has arrived already. Its listener counts the references to `counted`.
+    pub fn add(&self, stream: Stream, audience: Audience, counted: Weak<()>, early: Option<EarlyInput>) {
         stream.send_at_once();
         let (front, address) = (self.front, stream.address());
         let (network, message_bytes_max) = (ClientNetwork::of(address), front.limits.v3.message_bytes_max());
@@ -304,9 +305,11 @@ impl Engine {
             conn.caller.set_certificate_user(user, stream.is_direct());
         }
 
-        let transport = Transport::Http1(Box::default());
+        let mut calls = Calls::new(front, Rc::clone(&conn), Transport::Http1(Box::default()));
+        calls.early_arrival = early.as_ref().map(|early| early.arrived_at);
+        let received = early.map_or_else(Vec::new, |early| early.bytes);
         let connection = Box::new(Connection {
-            session: Session::new(Calls::new(front, Rc::clone(&conn), transport)),
+            session: Session::new(calls),
             http2: None,
             stream,
             waker: Arc::clone(&conn.results.signal).into(),

@@ -49,7 +49,7 @@ impl ConnectionLimits {
     }
 }
 
-/// Accepts connections until the process ends, also before there is a node. `idle_limit` is the time limit for the
+/// Accepts connections until the member stops, also before there is a node. `idle_limit` is the time limit for the
 /// first byte of a client that can choose between TLS and plain text.
 pub async fn accept(
     pre_start: Rc<PreStart>,
@@ -67,10 +67,15 @@ pub async fn accept(
             glommio::executor().yield_now().await;
         }
 
-        let socket = listener.accept().await;
+        let stopped = async {
+            pre_start.opened().await.front.wait_for_stop().await;
+            None
+        };
+        // gRPC takes a refused connection for a member that is down, but fails calls on one that is accepted and closed.
+        let Some(socket) = or(stopped, async { Some(listener.accept().await) }).await else { return };
         let front = pre_start.engine().map(|engine| engine.front);
         if front.is_some_and(|front| front.is_closing(audience)) {
-            continue;
+            return;
         }
 
         let open_max = match front {
@@ -129,7 +134,7 @@ fn close_idle_peer(front: &Frontend, audience: Audience) -> bool {
 /// Passes a connection to the engine, when there is one.
 fn serve(pre_start: Rc<PreStart>, mut stream: Stream, audience: Audience, counted: Weak<()>) {
     if let Some(engine) = pre_start.engine() {
-        return engine.add(stream, audience, counted, Vec::new());
+        return engine.add(stream, audience, counted, None);
     }
     glommio::spawn_local(async move {
         if let Ok(Some((engine, received))) = pre_start.receive(&mut stream, audience).await {

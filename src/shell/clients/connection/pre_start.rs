@@ -6,10 +6,10 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_lite::AsyncRead as _;
 use futures_lite::future::{or, pending};
-use futures_lite::{AsyncRead as _, AsyncWrite as _};
 use glommio::sync::Semaphore;
 use glommio::timer::Timer;
 
@@ -41,6 +41,13 @@ const MEMORY_PER_CONNECTION: u64 = 512 << 10;
 /// How often a held request is examined again, because a member that waits answers more than one that is about to start.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
+/// Data that has arrived before the node has started.
+pub struct EarlyInput {
+    pub bytes: Vec<u8>,
+    /// The time of the last part.
+    pub arrived_at: Instant,
+}
+
 /// Serves connections until the node has started.
 pub struct PreStart {
     engine: OnceCell<Rc<Engine>>,
@@ -69,6 +76,12 @@ impl PreStart {
     /// The engine, if the node has started.
     pub fn engine(&self) -> Option<&Rc<Engine>> {
         self.engine.get()
+    }
+
+    /// Waits until the node has started.
+    pub async fn opened(&self) -> &Rc<Engine> {
+        drop(self.opening.acquire(1).await);
+        self.engine().expect("only `open` ends the wait")
     }
 
     /// Passes all connections to the engine.
@@ -105,15 +118,20 @@ impl PreStart {
     ///
     /// # Errors
     /// The error of the connection.
-    pub async fn receive(&self, stream: &mut Stream, audience: Audience) -> io::Result<Option<(&Rc<Engine>, Vec<u8>)>> {
-        let (mut received, mut chunk) = (Vec::new(), vec![0; READ_BYTES]);
+    pub async fn receive(
+        &self,
+        stream: &mut Stream,
+        audience: Audience,
+    ) -> io::Result<Option<(&Rc<Engine>, Option<EarlyInput>)>> {
+        let (mut received, mut chunk, mut last_read) = (Vec::new(), vec![0; READ_BYTES], None);
         loop {
             if let Some(engine) = self.engine() {
-                return Ok(Some((engine, received)));
+                return Ok(Some((engine, last_read.map(|arrived_at| EarlyInput { bytes: received, arrived_at }))));
             }
             if let Some(response) = self.respond(&received, audience) {
                 transfer::send(stream, &response).await?;
-                poll_fn(|context| Pin::new(&mut *stream).poll_close(context)).await?;
+                // An HTTP/2 client still acknowledges the settings, and a reset could overtake the response.
+                transfer::linger(stream).await?;
                 return Ok(None);
             }
             if audience == Audience::Members && !self.callers.record(stream, &received).await? {
@@ -128,7 +146,7 @@ impl PreStart {
                     }
                     Timer::new(RECHECK_EVERY).await;
                 };
-                or(async { drop(self.opening.acquire(1).await) }, began_to_wait).await;
+                or(async { _ = self.opened().await }, began_to_wait).await;
                 Ok::<_, io::Error>(None)
             };
 
@@ -141,7 +159,10 @@ impl PreStart {
             };
             match read {
                 Some(0) => return Ok(None),
-                Some(bytes) => received.extend_from_slice(&chunk[..bytes]),
+                Some(bytes) => {
+                    received.extend_from_slice(&chunk[..bytes]);
+                    last_read = Some(clock::monotonic());
+                }
                 None => {}
             }
         }

@@ -12,6 +12,5 @@ pub(crate) mod etcd;
 pub(crate) mod ops;
 pub(crate) mod permissions;
 pub(crate) mod routes;
-pub(crate) mod unavailable;
 pub(crate) mod v2;
 pub(crate) mod v3;

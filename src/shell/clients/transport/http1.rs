@@ -113,7 +113,8 @@ fn take_requests(
         match http.reader.next_wanted(input.unread(), &front.limits.http1, body_limit) {
             ReaderAction::Request(request) => {
                 calls.conn.deadline.serve();
-                let first = Attempt { begun: front.now.get(), is_confirmed: None };
+                let first =
+                    Attempt { begun: calls.early_arrival.take().unwrap_or(front.now.get()), is_confirmed: None };
                 let (id, attempt) = (http.next_id(), http.attempt.take().unwrap_or(first));
                 let keep_alive = request.keep_alive && !is_closing;
                 let mut call = HttpCall::new(front, &calls.conn, id, &request, attempt);

@@ -5,11 +5,13 @@ use std::rc::Rc;
 
 use super::Progress;
 use super::state::Transport;
+use super::steering::Steering;
 use super::text::TextStream;
 use crate::api::v3::rpc::{self, CallKind, Method};
 use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
+use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, Call, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
@@ -22,8 +24,6 @@ use crate::wire::http2::connection::{Http2Connection, Http2Event};
 use crate::wire::http2::field::HeaderField;
 use crate::wire::http2::frame::{ErrorCode, StreamId};
 
-/// Maximum input before this member serves clients. The rest stays in the socket.
-const EARLY_BYTES_MAX: usize = 64 << 10;
 /// A stream is reset if its client sends no more data of a request, or receives no data of a response, for this time.
 /// The limit doesn't apply to long-lived streams.
 const STREAM_TIMEOUT_SECONDS: u32 = 60;
@@ -35,6 +35,7 @@ struct CallHead {
     grpc: GrpcCall,
     method: Method,
     token: Option<Rc<ShownToken>>,
+    is_from_go: bool,
     /// The number of calls with this version of the client library.
     count: Rc<Cell<u64>>,
 }
@@ -45,8 +46,7 @@ pub struct Http2State {
     received_in: u32,
     /// The second in which a ping was sent, if the client has sent nothing since.
     pinged_in: Option<u32>,
-    /// A call has arrived before this member serves clients. Further frames have to wait.
-    is_early: bool,
+    steering: Steering,
     /// A call of the connection has announced that its messages may be compressed.
     has_gzip: bool,
     /// Further frames wait for room in the pool for requests.
@@ -54,67 +54,104 @@ pub struct Http2State {
     must_close: bool,
 }
 
-/// Begins a connection, and appends the settings of the server to `out`.
-pub fn begin(front: &Frontend, out: &mut Vec<u8>) -> (Transport, Http2State) {
-    let (limits, second) = (&front.limits.v3, front.second.get());
-    let http = Http2Connection::with_streams(limits.streams_max, second, out).with_ping_pause(limits.ping_pause);
+impl Http2State {
+    pub fn memory(&self) -> usize {
+        self.steering.memory()
+    }
+}
+
+/// Begins a connection. The settings of the server may follow later.
+pub fn begin(calls: &Calls, out: &mut Vec<u8>) -> (Transport, Http2State) {
+    let (limits, second) = (&calls.front.limits.v3, calls.front.second.get());
+    let mut settings = Vec::new();
+    let http = Http2Connection::with_streams(limits.streams_max, second, &mut settings);
     let state = Http2State {
         last_head: None,
         received_in: second,
         pinged_in: None,
-        is_early: false,
+        steering: Steering::begin(calls, settings, out),
         has_gzip: false,
         is_paused: false,
         must_close: false,
     };
-    (Transport::Http2(Box::new(http)), state)
+    (Transport::Http2(Box::new(http.with_ping_pause(limits.ping_pause))), state)
 }
 
-/// Ends a connection whose client is too slow.
-pub fn go_away(session: &mut Session, out: &mut Vec<u8>) -> Progress {
-    if let Transport::Http2(http) = &mut session.calls.transport {
+/// Ends a connection whose client is idle or too slow.
+pub fn time_out(session: &mut Session, phase: Phase, out: &mut Vec<u8>) -> Progress {
+    let calls = &mut session.calls;
+    let Transport::Http2(http) = &mut calls.transport else { return Progress::Close };
+    if phase != Phase::Idle {
         http.leave(out);
+        return Progress::Close;
     }
-    Progress::Close
+
+    http.tick(calls.front.second.get());
+    http.begin_leaving(out);
+    calls.conn.deadline.serve();
+    Progress::Continue { reads: true }
 }
 
 /// Processes results and input.
 pub fn step(session: &mut Session, state: &mut Http2State, input: &mut Input, out: &mut Vec<u8>) -> Progress {
+    let Some(mut held) = state.steering.take_output() else { return exchange(session, state, input, out) };
+
+    let progress = exchange(session, state, input, &mut held);
+    if matches!(progress, Progress::Close) {
+        state.steering.end_silence();
+    }
+    state.steering.hold_or_send(&session.calls, held, out);
+    progress
+}
+
+fn exchange(session: &mut Session, state: &mut Http2State, input: &mut Input, out: &mut Vec<u8>) -> Progress {
     let front = session.calls.front;
     let is_closing = front.is_closing(session.calls.conn.audience);
+    // No call has begun, and the client would get no GOAWAY to confirm.
+    if is_closing && state.steering.is_silent() && !front.is_ready() {
+        return Progress::Reset;
+    }
+
     if let Transport::Http2(http) = &mut session.calls.transport {
         http.tick(front.second.get());
         if is_closing {
-            http.leave(out);
+            http.begin_leaving(out);
         }
+        http.continue_leaving(out);
     }
 
+    let is_check_due = session.check_time(is_closing, out);
     // While the connection isn't read, nothing shows whether the client is silent.
-    if session.check_time(is_closing, out) && !state.is_paused {
+    if is_check_due && !state.is_paused && !state.steering.is_silent() {
         check_client(session, state, out);
     }
     if session.calls.conn.requests.share.is_stalled() {
         session.reject_stalled_requests(out);
     }
     session.process_results(out);
+    state.steering.move_open_calls(session, is_check_due, out);
+
     let mut slice = Slice::default();
     let has_taken_all = state.must_close || take_frames(session, state, input, out, &mut slice).is_done();
     let is_done = session.work(out, &mut slice).is_done() && has_taken_all;
-    session.schedule_check(if state.is_paused { 1 } else { seconds_to_ping(front, state) });
-    // The calls may have released their requests in this step.
-    let is_done = is_done && !(state.is_paused && session.calls.conn.requests.may_receive());
-    if state.must_close || (is_closing && session.calls.len() == 0) {
+    state.steering.move_connection(session, out);
+
+    let Transport::Http2(http) = &session.calls.transport else { return Progress::Close };
+    if state.must_close || http.has_left() {
         return Progress::Close;
     }
 
-    let is_early = !front.is_ready();
-    let reads = has_taken_all && !state.is_paused && (!is_early || input.len() < EARLY_BYTES_MAX);
+    let is_busy = state.is_paused || http.awaits_confirmation() || state.steering.has_streams_to_move(&session.calls);
+    session.schedule_check(if is_busy { 1 } else { seconds_to_ping(front, state) });
+    // The calls may have released their requests in this step.
+    let is_done = is_done && !(state.is_paused && session.calls.conn.requests.may_receive());
+    let reads = has_taken_all && !state.is_paused;
     if !is_done {
         return Progress::Continue { reads };
     }
 
     let phase = match input.len() {
-        _ if is_early || state.is_paused => Phase::Served,
+        _ if state.steering.is_silent() || state.is_paused => Phase::Served,
         0 if session.calls.len() == 0 => Phase::Idle,
         0 => Phase::Served,
         _ => Phase::Head,
@@ -167,9 +204,6 @@ fn take_frames(
     let front = session.calls.front;
     let second = front.second.get();
     while out.len() < OUT_HIGH_BYTES {
-        if state.is_early && !front.is_ready() {
-            return Step::Done;
-        }
         if slice.is_over() {
             return Step::More;
         }
@@ -198,6 +232,7 @@ fn take_frames(
         }
         match event {
             Http2Event::NeedMore => {
+                session.calls.early_arrival = None;
                 input.advance(used);
                 return Step::Done;
             }
@@ -223,17 +258,17 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
     let Transport::Http2(http) = &mut calls.transport else { return };
     let head = http.head();
     let known = state.last_head.as_ref().filter(|known| known.generation == head.generation());
-    let (grpc, method, token) = match known {
-        Some(CallHead { grpc, method, token, count, .. }) => {
+    let (grpc, method, token, is_from_go) = match known {
+        Some(CallHead { grpc, method, token, is_from_go, count, .. }) => {
             metrics::add(count, 1);
-            (grpc.clone(), Ok(*method), token.clone())
+            (grpc.clone(), Ok(*method), token.clone(), *is_from_go)
         }
         None => {
             let (grpc, method) = match GrpcCall::read(head) {
-                _ if calls.conn.audience != Audience::Clients => return begin_text(session, id, is_last, out),
+                _ if calls.conn.audience != Audience::Clients => return begin_text(session, state, id, is_last, out),
                 Ok(grpc) => (grpc, rpc::of(head.path())),
                 Err(GrpcCallError::Refused(status)) => (GrpcCall::default(), Err(status)),
-                Err(GrpcCallError::OtherContent) => return begin_text(session, id, is_last, out),
+                Err(GrpcCallError::OtherContent) => return begin_text(session, state, id, is_last, out),
                 Err(GrpcCallError::Malformed) => {
                     http.reset(id, ErrorCode::ProtocolError, out);
                     return;
@@ -244,22 +279,23 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
             if *calls.agent != *agent {
                 calls.agent = agent.into();
             }
+            let version = head.get(HeaderField::ClientVersion);
+            let is_from_go = version.is_some();
             if let Ok(method) = method {
                 let (generation, grpc, token) = (head.generation(), grpc.clone(), token.clone());
-                let (version, is_stream) = (head.get(HeaderField::ClientVersion), method.kind() != CallKind::Unary);
-                let count = calls.front.member.metrics.client_versions.of(version, is_stream);
+                let count = calls.front.member.metrics.client_versions.of(version, method.kind() != CallKind::Unary);
                 metrics::add(&count, 1);
-                state.last_head = Some(CallHead { generation, grpc, method, token, count });
+                state.last_head = Some(CallHead { generation, grpc, method, token, is_from_go, count });
             }
-            (grpc, method, token)
+            (grpc, method, token, is_from_go)
         }
     };
 
-    state.is_early = !calls.front.is_ready();
     state.has_gzip |= grpc.has_gzip;
-    let deadline = grpc.timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
+    let arrival = calls.early_arrival.unwrap_or(calls.front.now.get());
+    let deadline = grpc.timeout.and_then(|timeout| arrival.checked_add(timeout));
     let Some(call) = calls.get(id) else { return };
-    (call.deadline, call.needs_leader, call.token) = (deadline, grpc.needs_leader, token);
+    (call.deadline, call.needs_leader, call.token, call.is_from_go) = (deadline, grpc.needs_leader, token, is_from_go);
     if grpc.has_gzip {
         call.inbox = Inbox::new(true);
     }
@@ -275,7 +311,9 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
     }
 }
 
-fn begin_text(session: &mut Session, id: StreamId, is_last: bool, out: &mut Vec<u8>) {
+fn begin_text(session: &mut Session, state: &mut Http2State, id: StreamId, is_last: bool, out: &mut Vec<u8>) {
+    state.steering.end_silence();
+
     let Transport::Http2(http) = &mut session.calls.transport else { return };
     let text = TextStream::new(http.head(), is_last);
     if let Some(call) = http.kept(id) {
@@ -304,6 +342,7 @@ fn receive(session: &mut Session, id: StreamId, bytes: &[u8], is_last: bool, out
 }
 
 fn serve_text(session: &mut Session, id: StreamId, out: &mut Vec<u8>) {
-    let attempt = Attempt { begun: session.calls.front.now.get(), is_confirmed: None };
+    let attempt =
+        Attempt { begun: session.calls.early_arrival.unwrap_or(session.calls.front.now.get()), is_confirmed: None };
     session.serve_text(id, attempt, out);
 }

@@ -3,7 +3,8 @@
 //! A transport processes the input of a connection without waiting. `engine.rs` reads, sends, and calls the transport
 //! again.
 //!
-//! `http1` and `http2` have the two protocols, and `json` has the JSON gateway of the v3 API.
+//! `http1` and `http2` have the two protocols, and `json` has the JSON gateway of the v3 API. `steering` moves gRPC clients
+//! to other members.
 
 use crate::core::cluster::process_info::ProcessInfo;
 use crate::wire::peer_handshake::Handshake;
@@ -12,6 +13,7 @@ pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod json;
 pub(crate) mod state;
+pub(crate) mod steering;
 pub(crate) mod text;
 
 /// How another member has begun a connection for raft.

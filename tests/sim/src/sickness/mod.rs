@@ -6,7 +6,7 @@
 //! 2. No lease ends that a client of a healthy member renews.
 //! 3. There are no more elections than [`Pattern::elections_max`].
 //! 4. The others name the sick member with the right cause, and name nobody else.
-//! 5. A member with a dead disk refuses requests. `failover.rs` checks that no healthy member does.
+//! 5. A member with a dead disk moves its clients. `failover.rs` checks that no healthy member does.
 
 mod amid_faults;
 mod load;
@@ -14,6 +14,7 @@ mod symptom;
 
 use std::collections::BTreeSet;
 
+use ringd_core::effects::Unavailability;
 use ringd_core::event::ClientToken;
 use ringd_storage::ids::MemberId;
 pub use symptom::Symptom;
@@ -34,7 +35,7 @@ const HEALTHY_TIME: Nanos = 3 * SECOND;
 /// Long enough for a second handover, if the members flap.
 const SICK_TIME: Nanos = 20 * SECOND;
 const REACTION_TIME: Nanos = 5 * SECOND;
-const REFUSAL_TIME: Nanos = 3 * SECOND;
+const MOVING_TIME: Nanos = 3 * SECOND;
 const SLOWDOWN_MAX: u64 = 4;
 /// The token of `move-leader`. It differs from that of the operator's other requests, which must not fail.
 const MOVE: ClientToken = ClientToken { generation: 1, ..IGNORED };
@@ -220,9 +221,12 @@ impl Simulation {
         let mut felt_at = None;
         for passed in (0..SICK_TIME).step_by(STEP as usize) {
             self.spread(pattern, sick, passed);
-            let must_refuse = symptom == Symptom::Syncs(SICK_TIME) && pattern != Pattern::KeptLeader;
-            if must_refuse && passed >= REFUSAL_TIME && !self.node(sick).is_some_and(|node| node.is_unavailable()) {
-                return Err("the member with the dead disk accepts requests".to_owned());
+            let must_move = symptom == Symptom::Syncs(SICK_TIME) && pattern != Pattern::KeptLeader;
+            if must_move
+                && passed >= MOVING_TIME
+                && !self.node(sick).is_some_and(|node| node.unavailability() == Some(Unavailability::Stalled))
+            {
+                return Err("the member with the dead disk keeps its clients".to_owned());
             }
 
             // Slow jobs on files do no harm until the spare segments are used up.

@@ -44,7 +44,7 @@ The fields of --json, which are null if they are unknown:
                   raftTerm, raftIndex, appliedIndex, behind (entries), etcdIndex, revision, opsPerSecond,
                   batchEntries (mean), syncP50Seconds, syncP99Seconds, watchers, connections,
                   cpu (1: one processor), writesPending, residentBytes, storeBytes, quotaBytes, noSpace, diskFull,
-                  slow (disk, link, processor; null if it isn't), unavailable (it refuses requests)
+                  slow (disk, link, processor; null if it isn't), unavailable (it moves its clients)
   hotPrefixes[]   prefix, share (0 to 1); at most ten, the largest first
   problems[]      sentences for people";
 

@@ -53,9 +53,9 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
 
 fn slowness(row: &MemberRow) -> Option<String> {
     let problem = match (row.slow, row.unavailable) {
-        (Some(cause), Some(true)) => format!("is slow because of its {cause}, and refuses requests"),
+        (Some(cause), Some(true)) => format!("is slow because of its {cause}, and moves its clients"),
         (Some(cause), _) => format!("is slow because of its {cause}"),
-        (None, Some(true)) => "refuses requests".to_owned(),
+        (None, Some(true)) => "moves its clients".to_owned(),
         (None, _) => return None,
     };
     Some(format!("Member {} {problem}: see slow-members.md in the manual.", row.label()))

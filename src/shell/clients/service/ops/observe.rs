@@ -45,7 +45,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         has_leader: node.has_leader(),
         is_leader: node.is_leader(),
         is_learner: node.is_learner(),
-        is_unavailable: node.is_unavailable(),
+        is_unavailable: node.unavailability().is_some(),
         delays: delays(&node),
         committed: node.committed().get(),
         applied: node.applied().get(),

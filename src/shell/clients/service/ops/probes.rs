@@ -108,7 +108,7 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
         _ if query.is_serializable() => None,
         Some(true) => None,
         _ if !front.member.node.borrow().has_leader() => Some("RAFT NO LEADER"),
-        _ if front.is_unavailable() => Some(UNAVAILABLE),
+        _ if front.is_lagging() => Some(UNAVAILABLE),
         None => return Next::AfterRound(Some(QUORUM_TIMEOUT)),
         Some(false) => Some("RANGE ERROR:etcdserver: request timed out"),
     };
@@ -144,7 +144,7 @@ pub fn serve(
 
     if needs_quorum {
         let result = match call.attempt.is_confirmed {
-            _ if front.is_unavailable() => Err(UNAVAILABLE.to_owned()),
+            _ if front.is_lagging() => Err(UNAVAILABLE.to_owned()),
             None => return Some(Next::AfterRound(Some(QUORUM_TIMEOUT))),
             Some(true) => Ok(()),
             Some(false) => Err("no quorum answered in time".to_owned()),

@@ -18,13 +18,12 @@ use crate::shell::auth::credentials::Api;
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::failure::NO_ROOM_AT_LEADER;
-use crate::shell::clients::call::failure::REFUSED;
 use crate::shell::clients::call::responder::{Form, Responder, ResponseContext};
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::{pages, status};
-use crate::shell::clients::service::{permissions, unavailable};
+use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
 use crate::wire::http_body::BodyError;
 use crate::wire::http_response::{JSON, ResponseHead, TEXT, append_response, append_response_bytes};
@@ -134,10 +133,6 @@ impl AdminCall<'_> {
 
     fn reject(&mut self, error: &MessageError) -> Next {
         self.message(error.status, &error.message, Some(self.responder().cluster_id()))
-    }
-
-    fn refuse(&mut self) -> Next {
-        self.message(503, &REFUSED.message, Some(self.responder().cluster_id()))
     }
 
     fn show(&mut self, body: impl FnOnce(&mut Vec<u8>)) -> Next {
@@ -253,7 +248,6 @@ impl AdminCall<'_> {
         if front.member.node.borrow().is_in_trial() {
             match self.call.attempt.is_confirmed {
                 None => return Next::AfterRound(None),
-                Some(false) if front.is_unavailable() => return self.refuse(),
                 Some(false) => return self.message(500, INTERNAL, Some(self.responder().cluster_id())),
                 Some(true) => {}
             }
@@ -282,7 +276,6 @@ impl AdminCall<'_> {
         input: impl FnOnce(ClientToken) -> Input<'w>,
     ) -> Next {
         match verdict {
-            _ if unavailable::refuses_write(self.calls.front, verdict) => self.refuse(),
             Ok(()) => {
                 let token = self.calls.expect_result(self.call.id, WritePurpose::Http(form, self.call.context));
                 self.calls.front.member.input(Input::Sender { client });

@@ -28,8 +28,8 @@ use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::etcd::promotion;
+use crate::shell::clients::service::permissions;
 use crate::shell::clients::service::v2::large::{LargeResponse, TreeBody};
-use crate::shell::clients::service::{permissions, unavailable};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::memory::responses::OUT_HIGH_BYTES;
@@ -110,12 +110,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             match call.attempt.is_confirmed {
                 None if quorum => return Next::AfterRound(None),
                 Some(false) => {
-                    let error = if front.is_unavailable() {
-                        unavailable::v2_error()
-                    } else {
-                        timed_out(front, context.begun).error()
-                    };
-                    front.responder.error(out, &error, context);
+                    front.responder.error(out, &timed_out(front, context.begun).error(), context);
                     return Next::Served;
                 }
                 _ => {}
@@ -138,10 +133,6 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             if is_first_attempt {
                 front.member.metrics.hot.see(path);
                 front.responder.count_received(context);
-            }
-            if front.is_unavailable() {
-                front.responder.error(out, &unavailable::v2_error(), context);
-                return Next::Served;
             }
 
             let grant = PermissionGrant::new(head, path, permission, sender);
@@ -178,11 +169,7 @@ fn propose(
     }
 
     let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
-    let verdict = calls.admit(ClientWrite::V2(&write), bytes);
-    let is_refused = unavailable::refuses_write(front, verdict);
-    let error = match verdict {
-        _ if is_refused && call.is_behind_writes => return Next::AfterWrites,
-        _ if is_refused => unavailable::v2_error(),
+    let error = match calls.admit(ClientWrite::V2(&write), bytes) {
         Ok(()) => {
             front.responder.count_received(context);
             let token = calls.expect_result(call.id, WritePurpose::Http(form, context));

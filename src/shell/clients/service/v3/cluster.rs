@@ -40,7 +40,7 @@ pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> 
         return Ok(Next::Served);
     }
 
-    calls.administrate(message.len(), |calls| {
+    calls.administrate(id, message.len(), |calls| {
         let token = calls.expect_result(id, WritePurpose::Members(Box::new(change.clone())));
         front.member.input(Input::Sender { client: permissions::sign_root_call(calls, id) });
         front.member.input(Input::Members { token, change });

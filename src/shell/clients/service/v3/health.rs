@@ -1,7 +1,7 @@
 //! `grpc.health.v1.Health`, which load balancers and Kubernetes use for probes.
 //!
 //! As in etcd, the status is that of the whole server (the service without a name), and it is SERVING as soon as
-//! clients are served, also while there is no leader. It is NOT_SERVING while clients should use another member.
+//! clients are served, also while there is no leader. It is NOT_SERVING while other members are known to serve better.
 //! `/readyz` checks more.
 
 use crate::api::v3::proto::{push_number, read};
@@ -24,14 +24,10 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         }
         Ok(())
     })?;
-    let status = match () {
-        () if !is_known => SERVICE_UNKNOWN,
-        () if calls.front.state_differs() || calls.front.is_unavailable() => NOT_SERVING,
-        () => SERVING,
-    };
+    let status = if is_known { current_status(calls) } else { SERVICE_UNKNOWN };
 
     if method == Method::HealthWatch {
-        calls.begin_long(id, Box::new(HealthWatch));
+        calls.begin_long(id, Box::new(HealthWatch { status }));
         calls.send(id, out, |out| push_number(out, 1, status));
     } else if is_known {
         calls.respond(id, out, |out| push_number(out, 1, status));
@@ -41,15 +37,38 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
     Ok(Next::Served)
 }
 
-/// A stream of `Watch`, which ends with an error when the member stops serving.
-struct HealthWatch;
+fn current_status(calls: &Calls) -> u64 {
+    let front = calls.front;
+    if front.state_differs() || front.is_lagging() || front.is_closing(calls.conn.audience) {
+        NOT_SERVING
+    } else {
+        SERVING
+    }
+}
+
+/// Tells the streams of `Watch` if the status has changed.
+pub fn report_change(calls: &mut Calls, out: &mut Vec<u8>) {
+    for id in calls.calls_where(|call| call.state.is::<HealthWatch>()) {
+        calls.wake(id, Wakeup::Turn, out);
+    }
+}
+
+/// A stream of `Watch`.
+struct HealthWatch {
+    /// The last status that was sent.
+    status: u64,
+}
 
 impl LongCall for HealthWatch {
     fn lifetime(&self) -> Lifetime {
         Lifetime::Endless
     }
 
-    fn resume(self: Box<Self>, _: &mut Calls, _: CallId, wakeup: Wakeup, _: &mut Vec<u8>) -> Flow {
+    fn resume(mut self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        let status = current_status(calls);
+        if self.status != SERVICE_UNKNOWN && std::mem::replace(&mut self.status, status) != status {
+            calls.send(id, out, |out| push_number(out, 1, status));
+        }
         Flow::by_default(self, wakeup)
     }
 }

@@ -74,9 +74,18 @@ pub(super) fn can_read(
     Ok(is_current || request.is_serializable || calls.is_current_alone())
 }
 
+/// Whether this is the read with which `ringctl` and the gRPC proxy ask whether to use this member.
+fn is_member_check(calls: &mut Calls, id: CallId, request: &kv::RangeQuery<'_>) -> bool {
+    let keys = request.range.range;
+    request.is_serializable && keys.is_one() && keys.key == b"\0" && calls.get(id).is_some_and(|call| call.needs_leader)
+}
+
 /// `Range`.
 pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
     let request = kv::range(message)?;
+    if calls.front.is_lagging() && is_member_check(calls, id, &request) {
+        return Err(status::MEMBER_BEHIND);
+    }
     if !can_read(calls, id, &request, is_current)? {
         return Ok(Next::AfterRound(None));
     }
@@ -189,7 +198,7 @@ pub fn admit(
         _ => {}
     }
 
-    calls.admit_v3(ClientWrite::V3(write), bytes)
+    calls.admit_v3(id, ClientWrite::V3(write), bytes)
 }
 
 /// Answers a write.

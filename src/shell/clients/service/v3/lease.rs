@@ -54,6 +54,12 @@ pub struct Renewals {
     pub is_client_done: bool,
 }
 
+impl Renewals {
+    pub const fn has_pending(&self) -> bool {
+        self.in_progress > 0
+    }
+}
+
 /// Processes a message on a stream of `LeaseKeepAlive`.
 pub fn keep_alive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>) {
     let lease = match lease::keep_alive(message) {

@@ -112,11 +112,6 @@ impl LongCall for LockWaiter {
             calls.stop_watching(watcher);
         }
 
-        // The client continues at another member, and keeps its place.
-        if calls.front.is_unavailable() {
-            return;
-        }
-
         // If the log has no room, the entry remains until its lease ends.
         let bytes = CHANGE_BYTES + 2 * self.entry.key.len();
         if let Some(written) = self.written
@@ -165,7 +160,7 @@ impl LockWaiter {
 
     /// Takes the key over from another call with the same lease.
     fn rewrite(self: Box<Self>, calls: &mut Calls, id: CallId) -> Flow {
-        match calls.admit_v3(ClientWrite::Administration, self.write_bytes) {
+        match calls.admit_v3(id, ClientWrite::Administration, self.write_bytes) {
             Ok(true) => {
                 calls.propose(id, WritePurpose::Long, in_name_of(self.login.as_deref(), self.entry.rewrite()));
                 Flow::Wait(self)

@@ -94,7 +94,7 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
         }
     };
     let command = Command::Alarm { alarm, is_on };
-    calls.administrate(message.len(), |calls| calls.propose_as_root(id, WritePurpose::Maintenance, command))
+    calls.administrate(id, message.len(), |calls| calls.propose_as_root(id, WritePurpose::Maintenance, command))
 }
 
 /// Answers a request of `Alarm`.
@@ -165,7 +165,7 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
 
     drop(node);
     let command = Command::ClusterVersion(&version);
-    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Maintenance, command))
+    calls.administrate(id, message.len(), |calls| calls.propose(id, WritePurpose::Maintenance, command))
 }
 
 /// Answers a request of `Downgrade`.

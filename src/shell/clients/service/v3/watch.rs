@@ -124,6 +124,8 @@ struct Watch {
     partial_memory: ResponseMemory,
     /// The value of [`Frontend::progress_step`] from which a progress notification is due.
     progress_due: u32,
+    /// The client would resume the watch from this revision, or from a later one.
+    resumes_from: Revision,
 }
 
 impl Watch {
@@ -190,6 +192,12 @@ pub fn send_progress(calls: &mut Calls, out: &mut Vec<u8>) {
     let steps_to_next =
         streams.into_iter().filter_map(|id| step(calls, id, out, |stream| stream.send_progress(now))?).min();
     calls.conn.results.next_progress.set(steps_to_next.map(|steps| now.wrapping_add(steps)));
+}
+
+/// Returns whether the client can resume all watches on another stream. A quiet watch may be before the last compaction, unless it
+/// accepts the progress notification that is sent here.
+pub fn prepare_resumption(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
+    step(calls, id, out, |stream| stream.prepare_resumption()).unwrap_or(false)
 }
 
 /// The requests of the client.
@@ -271,6 +279,7 @@ impl WatchStream<'_> {
 
         let watch_id = if wanted.id == 0 { self.watches.unused_id() } else { wanted.id };
         let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
+        let start = wanted.request.start_revision;
         let watch = Watch {
             watcher,
             checked_in: member.node.borrow().mvcc().auth().enforced_revision(),
@@ -283,6 +292,7 @@ impl WatchStream<'_> {
             partial: ByteQueue::default(),
             partial_memory: self.calls.reserve_response(0),
             progress_due,
+            resumes_from: if start == 0 { current_revision(front) } else { Revision::new(start.cast_unsigned()) },
         };
         self.watches.all.insert(watch_id, Box::new(watch));
         self.calls.watching.all.insert(watcher, (self.id, watch_id));
@@ -395,6 +405,11 @@ impl WatchStream<'_> {
         watch.progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval + 1);
         watch.partial_memory.resize(watch.partial.len());
 
+        if let Some(last) = events.last() {
+            watch.resumes_from =
+                if read == WatchRead::MidRevision { revision_of(last) } else { revision_of(last).next() };
+        }
+
         // The rest of a revision is read alone.
         let (is_rest, is_cut) = (was_fragment || !watch.partial.is_empty(), read == WatchRead::MidRevision);
         if is_cut && let Some(last) = events.last() {
@@ -497,6 +512,7 @@ impl WatchStream<'_> {
         }
 
         self.watches.wants_progress = false;
+        self.watches.all.values_mut().for_each(|watch| watch.resumes_from = current_revision(front));
         self.send_status(&WatchStatus::of(watch::NO_WATCH));
     }
 
@@ -513,8 +529,29 @@ impl WatchStream<'_> {
             steps_to_next = Some(steps.min(steps_to_next.unwrap_or(steps)));
         }
 
-        due.into_iter().for_each(|watch_id| self.send_status(&WatchStatus::of(watch_id)));
+        due.into_iter().for_each(|watch_id| self.notify_progress(watch_id));
         steps_to_next
+    }
+
+    fn notify_progress(&mut self, watch_id: i64) {
+        let watch = self.watches.all.get_mut(&watch_id).expect("the watch was found in this step");
+        watch.resumes_from = current_revision(self.calls.front);
+        self.send_status(&WatchStatus::of(watch_id));
+    }
+
+    fn prepare_resumption(&mut self) -> bool {
+        if self.watches.fragmented.is_some() {
+            return false;
+        }
+
+        // Older clients resume at the revision of a notification, and would repeat an event of that revision.
+        let (front, current) = (self.calls.front, current_revision(self.calls.front));
+        let is_due = |watch: &Watch| watch.progress_notify && watch.resumes_from < current && watch.is_current(front);
+        let due: Vec<i64> = self.watches.all.iter().filter(|(_, watch)| is_due(watch)).map(|(id, _)| *id).collect();
+        due.into_iter().for_each(|watch_id| self.notify_progress(watch_id));
+
+        let compacted = front.member.node.borrow().mvcc().compacted();
+        self.watches.all.values().all(|watch| watch.resumes_from >= compacted)
     }
 }
 
