@@ -10,7 +10,7 @@ use prost::Message;
 use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{put_request, revision};
-use ringd_testkit::{PATIENCE, wait_for, wait_until};
+use ringd_testkit::{Client, PATIENCE, wait_for, wait_until};
 
 use super::connection::{Connection, TIMEOUT};
 use super::history::{Body, Call, History, Request, Response, is_unavailable};
@@ -28,6 +28,10 @@ const COMPACTION_MILLISECONDS: [u64; 3] = [200, 200, 1000];
 const LARGE_WRITE_INTERVAL: Duration = Duration::from_millis(700);
 /// Two such entries don't fit into one message of the leader.
 const LARGE_VALUE_BYTES: usize = 900_000;
+/// After this time without settings, a member is probably still starting.
+const SETTINGS_TIME: Duration = Duration::from_millis(30);
+/// etcd's Go client repeats even a write after this error.
+const WITHOUT_EFFECT: &str = "there is no connection available";
 
 /// How a client uses the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,8 @@ pub struct Clients {
     pub has_auth: AtomicBool,
     /// Whether each member runs etcd. Must be set before etcd starts, and until it has exited.
     pub runs_etcd: Vec<AtomicBool>,
+    /// Like `runs_etcd`, for the last release.
+    pub runs_release: Vec<AtomicBool>,
     latest: AtomicI64,
     writes: AtomicU64,
     history: Mutex<History>,
@@ -56,6 +62,7 @@ impl Clients {
     pub fn new(members: Vec<SocketAddr>) -> Self {
         Self {
             runs_etcd: members.iter().map(|_| AtomicBool::new(false)).collect(),
+            runs_release: members.iter().map(|_| AtomicBool::new(false)).collect(),
             members,
             stop: AtomicBool::new(false),
             has_auth: AtomicBool::new(false),
@@ -132,6 +139,43 @@ impl Clients {
         }
     }
 
+    /// Sends writes to members that are starting, and cancels them, until the clients are stopped.
+    pub fn run_early_cancellations(&self, mut random: Random) {
+        for number in (0..).take_while(|_| !self.is_stopped()) {
+            self.cancel_if_starting(random.index(self.members.len()), number);
+            sleep(Duration::from_millis(random.below(PAUSE_MILLISECONDS_MAX)));
+        }
+    }
+
+    /// A write that is cancelled before the member is ready isn't recorded, so that the check rejects its entry.
+    fn cancel_if_starting(&self, member: usize, number: u64) -> Option<()> {
+        // Opened first, so that only the process with the write can answer it.
+        let mut probe = Client::connect(self.members[member], TIMEOUT).ok()?;
+        let connection = Connection::open(member, self.members[member])?;
+        sleep(SETTINGS_TIME);
+        if connection.has_settings() || self.runs_etcd[member].load(Ordering::SeqCst) {
+            return None;
+        }
+
+        let (request, begin) = (Request::Put(put_request("cancelled", &number.to_string())), Instant::now());
+        let result = send(&connection, &request, SETTINGS_TIME);
+
+        let is_starting = |text: &str| {
+            text.contains("[-]serializable_read") && !text.contains("is stopping") && !text.contains("differs")
+        };
+        let was_starting =
+            probe.try_request("GET", "/readyz?verbose", "").is_ok_and(|response| is_starting(&response.text()));
+        let runs_other = [&self.runs_etcd, &self.runs_release].iter().any(|runs| runs[member].load(Ordering::SeqCst));
+        if result.is_some() || !was_starting || runs_other {
+            self.history().calls.push(Call { member, ..Call::unanswered(request, begin) });
+        }
+
+        // The connection stays open, so that only the reset of the stream cancels the write.
+        let until = Instant::now() + TIMEOUT;
+        wait_until("the member", || connection.has_settings() || Instant::now() > until);
+        Some(())
+    }
+
     /// Makes a call and records it. Returns `None` if the member was unavailable or didn't respond in time.
     pub fn call(
         &self,
@@ -141,6 +185,12 @@ impl Clients {
     ) -> Option<Result<Response, GrpcStatus>> {
         let begin = Instant::now();
         let result = send(connection, &request, timeout);
+        // The call isn't recorded, so that the check rejects an entry for it.
+        if matches!(&result, Some(Err(status)) if status.message == WITHOUT_EFFECT) {
+            return None;
+        }
+
+        let result = result.filter(|result| !result.as_ref().is_err_and(is_unavailable));
         let mut call = Call { member: connection.member, request, begin, end: Instant::now(), result: result.clone() };
 
         if let Some(response) = call.response() {
@@ -189,10 +239,11 @@ impl<'a> Session<'a> {
 
     /// Calls `work` with a connection, which is closed if there is no result.
     pub fn with_connection<T>(&mut self, work: impl FnOnce(&Connection) -> Option<T>) -> Option<T> {
-        let connection = self.connection.take().or_else(|| match self.habit {
+        let mut connection = self.connection.take().or_else(|| match self.habit {
             Habit::OneEndpoint(member) => self.clients.connect(member),
             _ => self.clients.connect(self.random.index(self.clients.members.len())),
         })?;
+        connection.is_from_go = self.random.one_in(2);
         let result = work(&connection)?;
         if !self.random.one_in(CALLS_PER_MEMBER) {
             self.connection = Some(connection);
@@ -203,10 +254,7 @@ impl<'a> Session<'a> {
 
 fn send(connection: &Connection, request: &Request, timeout: Duration) -> Option<Result<Response, GrpcStatus>> {
     let (method, message) = request.encode();
-    match connection.exchange(method, &message, timeout)? {
-        Ok(messages) => Some(Ok(decode(request, &messages))),
-        Err(status) => (!is_unavailable(&status)).then_some(Err(status)),
-    }
+    Some(connection.exchange(method, &message, timeout)?.map(|messages| decode(request, &messages)))
 }
 
 fn decode(request: &Request, messages: &[Vec<u8>]) -> Response {

@@ -18,6 +18,8 @@ pub const ROOT: &str = "root";
 pub struct Connection {
     pub member: usize,
     pub is_to_etcd: bool,
+    /// Whether the calls claim to come from etcd's Go client.
+    pub is_from_go: bool,
     pub token: Option<String>,
     client: GrpcClient,
 }
@@ -31,7 +33,7 @@ impl Connection {
         let client = GrpcClient::on(socket).ok()?;
         // A watch that waits for the window of its client is slow, so that a compaction may cancel it.
         client.widen_windows().ok()?;
-        Some(Self { member, is_to_etcd: false, token: None, client })
+        Some(Self { member, is_to_etcd: false, is_from_go: false, token: None, client })
     }
 
     /// `None` if the member is unavailable.
@@ -41,8 +43,13 @@ impl Connection {
         Some(())
     }
 
+    pub fn has_settings(&self) -> bool {
+        self.client.has_settings()
+    }
+
     pub fn begin(&self, method: Method) -> Option<GrpcCall> {
-        let metadata = Vec::from_iter(self.token.clone().map(|token| ("token".to_owned(), token)));
+        let mut metadata = Vec::from_iter(self.token.clone().map(|token| ("token".to_owned(), token)));
+        metadata.extend(self.is_from_go.then(|| ("client-api-version".to_owned(), "3.6".to_owned())));
         self.client.begin(method.path(), &metadata).ok()
     }
 

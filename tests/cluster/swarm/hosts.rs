@@ -266,6 +266,7 @@ impl Hosts {
         let node = &mut self.cluster.nodes[member];
         let is_etcd = host.program == Program::Etcd;
         self.clients.runs_etcd[member].store(is_etcd, SeqCst);
+        self.clients.runs_release[member].store(host.program == Program::LastRelease, SeqCst);
 
         let output = self.record.new_output(&node.name);
         let log = (!is_etcd).then(|| FollowedLog::start(member, &node.data_dir, host.wal_dir.as_deref()));

@@ -212,6 +212,7 @@ fn with_clients(clients: &Clients, data: Data, mut random: Random, work: impl Fn
         spawn(Holders::hold_leases);
         (0..LOCK_CLIENTS).for_each(|_| spawn(Holders::take_locks));
         spawn(|_, clients, random| clients.run_compactions(random));
+        spawn(|_, clients, random| clients.run_early_cancellations(random));
         (0..SHORT_WATCHERS).for_each(|_| spawn(|_, clients, random| run_short_watches(clients, random)));
         if data == Data::LargeValues {
             spawn(|_, clients, random| clients.run_large_writes(random));
