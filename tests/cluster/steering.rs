@@ -102,7 +102,7 @@ fn the_go_client_gets_back_what_has_had_no_effect() {
 
     let calls: [&dyn Fn() -> GrpcCall; 6] = [
         &|| client.start(Method::Put, GO, &put_request("returned", ""), true),
-        &|| client.start(Method::Range, GO, &range_request("key", ""), true),
+        &|| client.start(Method::Range, &[GO[0], ("grpc-timeout", "60S")], &range_request("key", ""), true),
         &|| client.start(Method::Lock, GO, &LockRequest { name: b"returned".to_vec(), lease: 1 }, true),
         &|| client.start(Method::MemberRemove, GO, &MemberRemoveRequest { id: 1 }, true),
         &|| client.start(Method::LeaseKeepAlive, GO, &LeaseKeepAliveRequest { id: 1 }, false),
@@ -113,7 +113,11 @@ fn the_go_client_gets_back_what_has_had_no_effect() {
         assert!(!client.go_aways().is_empty(), "the client would repeat the call on the same connection");
     }
 
+    let patient = client.start(Method::Range, GO, &range_request("key", ""), true);
+    wait_until_moved(&client);
+
     recover(&cluster, frozen);
+    patient.result::<RangeResponse>().expect("a read");
     assert_ne!(proposed.status().to_string(), REPEAT);
     client.put("key", "new");
     assert_eq!(client.range("returned", "returnee").count, 0);
@@ -144,19 +148,18 @@ fn etcdctl(program: &std::path::Path, endpoint: &str, args: &[&str]) -> Child {
 /// The repetition depends on a text that etcd doesn't document.
 #[test]
 fn etcdctl_repeats_a_write_until_its_only_member_has_recovered() {
-    let cluster = start(HEALTHY, &[]);
     let returned = r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
 
-    for (round, program) in [program_in_path("etcdctl"), installed_path("etcd-3.5/etcdctl")].iter().enumerate() {
+    for program in &[program_in_path("etcdctl"), installed_path("etcd-3.5/etcdctl")] {
+        let cluster = start(HEALTHY, &[]);
         let frozen = stall(&cluster);
-        let before = cluster.metric(SICK, returned).max(0.0);
         let put = etcdctl(program, &cluster.nodes[SICK].client_url(), &["put", "once", "value"]);
-        wait_until("three attempts", || cluster.metric(SICK, returned) >= before + 3.0);
+        wait_until("three attempts", || cluster.metric(SICK, returned) >= 3.0);
 
         recover(&cluster, frozen);
         let output = put.wait_with_output().expect("etcdctl ends");
         assert!(output.status.success(), "{}", all_text(&output));
-        assert_eq!(cluster.grpc(HEALTHY).range("once", "").kvs[0].version, round as i64 + 1);
+        assert_eq!(cluster.grpc(HEALTHY).range("once", "").kvs[0].version, 1);
     }
 }
 

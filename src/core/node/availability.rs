@@ -20,8 +20,9 @@ pub(super) struct Availability {
     silence: Duration,
     /// Whether this member is more than half-way to lagging.
     is_behind: bool,
-    /// Whether this member applies the missed entries within the timeout of a request, although it is behind.
-    is_advancing: bool,
+    /// The last tick in which this member was behind, and has applied an entry within the timeout of a request. It outlasts a short
+    /// recovery, because a slow member recovers again and again.
+    advanced_at: Option<u64>,
     state: Option<Unavailability>,
 }
 
@@ -36,7 +37,6 @@ impl Availability {
 
         if self.lag(shared) > meter.timing.request_timeout.max(meter.timing.patience()) + shared.config.heartbeat {
             self.missed.pop_front();
-            self.is_advancing = false;
         }
 
         // The contact ends after an election timeout.
@@ -57,18 +57,21 @@ impl Availability {
         if shared.replica.has_leader_contact() {
             self.silence = Duration::ZERO;
             while self.missed.pop_front_if(|index| *index <= shared.machine.applied).is_some() {
-                self.is_advancing = true;
+                if self.is_behind {
+                    self.advanced_at = Some(shared.tick);
+                }
             }
         }
 
         let (lag, limit) = (self.lag(shared), meter.timing.patience());
         let is_leaderless = self.silence > limit;
         self.is_behind = lag > limit / 2;
-        self.is_advancing &= self.is_behind && !is_leaderless;
+        let memory = if self.is_behind { meter.timing.request_timeout } else { limit };
+        self.advanced_at.take_if(|tick| is_leaderless || shared.config.duration(shared.tick - *tick) > memory);
 
         let is_lagging = lag > limit || self.is_behind && self.state.is_some_and(Unavailability::is_lagging);
         let state = match () {
-            () if is_lagging && self.is_advancing => Some(Unavailability::Slow),
+            () if is_lagging && self.advanced_at.is_some() => Some(Unavailability::Slow),
             () if is_lagging => Some(Unavailability::Stalled),
             () => is_leaderless.then_some(Unavailability::NoLeader),
         };

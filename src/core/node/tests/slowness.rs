@@ -271,3 +271,25 @@ fn a_member_that_applies_entries_within_the_timeout_is_slow_and_not_stalled() {
         assert_eq!(cluster.nodes[1].unavailability(), expected, "{lag_ticks}");
     }
 }
+
+#[test]
+fn only_the_first_of_frequent_stalls_counts_as_a_stall() {
+    let mut cluster = TestCluster::of_three();
+    probe(&mut cluster, [1; 3], 20);
+    let leader = cluster.nodes[0].report_for(MemberId::new(2)).expect("a report");
+
+    for (pause, expected) in [(0, Unavailability::Stalled), (5, Unavailability::Slow), (25, Unavailability::Stalled)] {
+        cluster.tick(pause);
+        for _ in 0..25 {
+            let serves_at = Some(cluster.nodes[0].applied().next());
+            let report = Box::new(Report { serves_at, ..leader.clone() });
+            cluster.input(1, Input::PeerReport { member: MemberId::new(1), report });
+            cluster.tick(1);
+        }
+        assert_eq!(cluster.nodes[1].unavailability(), Some(expected), "{pause}");
+
+        cluster.put(0, 0, "/a", "v", None);
+        cluster.tick(1);
+        assert_eq!(cluster.nodes[1].unavailability(), None);
+    }
+}

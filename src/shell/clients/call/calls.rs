@@ -34,6 +34,7 @@ use crate::shell::clients::service::permissions;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::clients::transport::steering;
+use crate::shell::host::clock;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::{NoRoom, Reservation};
 use crate::shell::memory::responses::ResponseMemory;
@@ -134,6 +135,7 @@ pub struct Calls {
     pub endless: usize,
     /// When the input that is being processed has arrived, if that was before the node has started.
     pub early_arrival: Option<Instant>,
+    pub opened_at: Instant,
 }
 
 impl Calls {
@@ -154,6 +156,7 @@ impl Calls {
             text_values: None,
             endless: 0,
             early_arrival: None,
+            opened_at: clock::monotonic(),
         }
     }
 

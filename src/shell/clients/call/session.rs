@@ -208,10 +208,11 @@ impl Session {
             self.calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
             self.needs_leader |= method.kind() != CallKind::Unary;
-            // This member may have ended the stream before, which then keeps the time limit of an open one.
-            let may_wait = is_resumed && front.unavailability().is_some() && !self.time_without_leader_left().is_zero();
-            if !(front.member.node.borrow().expects_leader() || may_wait) {
-                self.calls.reject(id, &status::NO_LEADER, out);
+            if !front.member.node.borrow().expects_leader() {
+                // This member may have ended the stream before, which then keeps the time limit of an open one.
+                let is_early =
+                    is_resumed && front.unavailability().is_some() && !self.time_without_leader_left().is_zero();
+                self.calls.reject(id, &if is_early { steering::REPEAT } else { status::NO_LEADER }, out);
             }
         }
     }
@@ -418,7 +419,7 @@ impl Session {
             Err(status) => return calls.reject(id, &etcd_status(method, status), out),
             Ok(next) => next,
         };
-        if matches!(next, Next::AfterRound(_)) && steering::must_return(calls, id) {
+        if matches!(next, Next::AfterRound(_)) && steering::must_return_read(calls, id) {
             return calls.reject(id, &steering::REPEAT, out);
         }
 

@@ -26,14 +26,15 @@ use crate::shell::host::clock;
 use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::shell::net::listen::Audience;
 
-/// On exactly this text, etcd's Go client repeats even a write, up to 100 times. So it is only for calls without an effect.
+/// On exactly this text, etcd's Go client repeats even a write, up to [`ATTEMPTS`] times. So it is only for calls without an effect.
 pub const REPEAT: Status = Status::fixed(Code::Unavailable, "there is no connection available");
+const ATTEMPTS: u32 = 100;
 
 /// Longer than the 250 ms after which gRPC tries its next address, and than the 500 ms after which the Go client resumes its renewals.
 const SILENCE: Duration = Duration::from_millis(600);
-/// A watch stays for at least this time per open connection. Without a quorum, watches return at once, and a large fleet would keep the
-/// member busy with handshakes.
-const STAY_PER_CONNECTION: Duration = Duration::from_millis(4);
+/// A stream makes its client connect again after this time per open connection, at the earliest. Without a quorum, streams return at once,
+/// and a large fleet would keep the member busy with handshakes.
+const STAY_PER_CONNECTION: Duration = Duration::from_millis(2);
 
 pub struct Steering {
     /// The output so far, while the client gets none.
@@ -102,10 +103,10 @@ impl Steering {
         }
 
         match (before, state) {
-            (None, Some(_)) => {
+            (None, Some(state)) => {
                 leave(&mut session.calls, out);
                 return_reads(session, out);
-                end_streams(&mut session.calls, |_| true, out);
+                end_streams(&mut session.calls, |has_pending| !has_pending || state.is_stuck(), out);
             }
             // Renewals may work without this member's state.
             (_, Some(state)) if is_check_due => {
@@ -138,10 +139,19 @@ fn unavailability(calls: &Calls) -> Option<Unavailability> {
 /// Sends GOAWAY before an error, so that the Go client repeats the call on another connection. `ringctl` still needs the connection on
 /// which its check has failed.
 pub fn precede_error(calls: &mut Calls, id: CallId, status: &Status, out: &mut Vec<u8>) {
-    let is_repeated = status.code == Code::Unavailable && calls.get(id).is_some_and(|call| call.is_from_go);
-    if is_repeated && unavailability(calls).is_some() {
+    if status.code != Code::Unavailable || unavailability(calls).is_none() {
+        return;
+    }
+
+    let has_stayed = has_stayed(calls, calls.opened_at);
+    if calls.get(id).is_some_and(|call| call.is_from_go && (has_stayed || !is_resumed(call))) {
         leave(calls, out);
     }
+}
+
+fn has_stayed(calls: &Calls, since: Instant) -> bool {
+    let connections = calls.front.connections.borrow().len() as u32;
+    since.elapsed() >= STAY_PER_CONNECTION * connections
 }
 
 fn leave(calls: &mut Calls, out: &mut Vec<u8>) {
@@ -155,6 +165,14 @@ fn leave(calls: &mut Calls, out: &mut Vec<u8>) {
 pub fn must_return(calls: &mut Calls, id: CallId) -> bool {
     let is_unary = |call: &Call| call.open.is_some_and(|(method, _)| method.kind() == CallKind::Unary);
     calls.front.is_stuck() && calls.get(id).is_some_and(|call| call.is_from_go && is_unary(call))
+}
+
+/// Like [`must_return`]. The client also repeats a read that has timed out, so a patient read lasts longer if it waits here.
+#[inline]
+pub fn must_return_read(calls: &mut Calls, id: CallId) -> bool {
+    let now = calls.front.now.get();
+    let is_soon = |deadline| deadline <= now + ATTEMPTS * SILENCE;
+    must_return(calls, id) && calls.get(id).and_then(|call| call.deadline).is_some_and(is_soon)
 }
 
 /// Whether the client continues this stream on another connection after [`REPEAT`].
@@ -175,13 +193,11 @@ fn return_reads(session: &mut Session, out: &mut Vec<u8>) {
 /// Ends the streams that their client resumes. `ends_renewals` is told whether a stream has renewals without a response.
 #[cold]
 fn end_streams(calls: &mut Calls, ends_renewals: impl Fn(bool) -> bool, out: &mut Vec<u8>) {
-    let (now, stay) = (calls.front.now.get(), STAY_PER_CONNECTION * calls.front.connections.borrow().len() as u32);
-
     for id in calls.calls_where(is_resumed) {
-        let Some(Call { state, open: Some((_, begun)), .. }) = calls.get(id) else { continue };
+        let Some(&mut Call { ref state, open: Some((_, begun)), .. }) = calls.get(id) else { continue };
         let ends = match state {
             State::KeepingAlive(renewals) => ends_renewals(renewals.has_pending()),
-            _ => now.saturating_duration_since(*begun) >= stay && watch::prepare_resumption(calls, id, out),
+            _ => has_stayed(calls, begun) && watch::prepare_resumption(calls, id, out),
         };
         if ends {
             calls.reject(id, &REPEAT, out);
