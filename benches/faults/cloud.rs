@@ -21,6 +21,7 @@ const DISK_SPEED: DiskSpeed =
 /// A new member still prepares log files after it has begun to serve.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 const LARGE_VALUE_BYTES: usize = 250_000;
+const WRITERS: usize = 16;
 
 pub struct Cloud {
     /// The order of the fields lets the file system thaw first, and the processes end before their disks.
@@ -66,11 +67,17 @@ impl Cloud {
 
     /// Writes new keys at a member.
     pub fn fill(&self, member: usize, prefix: &str, bytes: usize) {
-        let mut client = FailoverClient::new(&[self.cluster.nodes[member].address()], 0);
-        let value = "v".repeat(LARGE_VALUE_BYTES);
-        for number in 0..bytes / LARGE_VALUE_BYTES {
-            wait_for("a write", || client.call(&put_request(&format!("{prefix}/{number}"), &value)));
-        }
+        let (address, value) = (self.cluster.nodes[member].address(), &"v".repeat(LARGE_VALUE_BYTES));
+        std::thread::scope(|scope| {
+            for writer in 0..WRITERS {
+                let mut client = FailoverClient::new(&[address], 0);
+                scope.spawn(move || {
+                    for number in (writer..bytes / LARGE_VALUE_BYTES).step_by(WRITERS) {
+                        wait_for("a write", || client.call(&put_request(&format!("{prefix}/{number}"), value)));
+                    }
+                });
+            }
+        });
     }
 
     /// Ends all faults of a member, and waits until it serves.

@@ -16,6 +16,7 @@ use clients::{Client, Observations, PERIOD, TICKING_KEY};
 use ringd_messages::v3::LeaseGrantRequest;
 use ringd_testkit::bench::Error;
 use ringd_testkit::bench::table::Table;
+use ringd_testkit::grpc::CallProgress;
 use ringd_testkit::kubernetes::Kubernetes;
 use ringd_testkit::v3::{FailoverClient, put_request};
 use ringd_testkit::{StopOnDrop, wait_until};
@@ -146,15 +147,18 @@ impl Setup {
 
 /// Causes the events, until `stop` is set.
 fn tick(members: &[SocketAddr], stop: &AtomicBool) {
-    let mut client = FailoverClient::new(members, 0);
+    let mut clients: Vec<_> = members.iter().map(|member| FailoverClient::new(&[*member], 0)).collect();
     while !stop.load(Ordering::Relaxed) {
-        // A lost write must not delay the next one.
-        let call = client.begin(&put_request(TICKING_KEY, "tick"), true);
+        // Each member gets a write, so that none can delay the events.
+        let calls: Vec<_> =
+            clients.iter_mut().map(|client| client.begin(&put_request(TICKING_KEY, "tick"), true)).collect();
         thread::sleep(PERIOD);
-        if call.is_none_or(|call| {
-            call.wait(Duration::ZERO, |_| true, |now| now.ended.is_some() && now.responses.is_empty())
-        }) {
-            client.use_next_member();
+
+        let has_failed = |now: &CallProgress| now.ended.is_some() && now.responses.is_empty();
+        for (client, call) in clients.iter_mut().zip(calls) {
+            if call.is_none_or(|call| call.wait(Duration::ZERO, |_| true, has_failed)) {
+                client.use_next_member();
+            }
         }
     }
 }
