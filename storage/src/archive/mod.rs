@@ -8,6 +8,7 @@
 //! - Hard links share their content, so a member never writes again to a file that has another name
 //!   ([`crate::io::medium::StoredFile::has_other_names`]).
 //! - The member may remove waiting files that only exist in `held`. The archive then has a gap.
+//! - A merged snapshot doesn't wait, because it adds nothing to its layers. The copier takes the newest one from the member.
 //!
 //! It may use `io`, `log`, `snapshot` and `dir`.
 
@@ -19,8 +20,8 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use crate::dir::ownership::{create_file, create_subdirectory};
 use crate::ids::SegmentSeq;
@@ -79,9 +80,8 @@ fn source_dirs(wal: &Path, snap: &Path) -> [SourceDir; 2] {
 #[derive(Debug)]
 pub struct ArchiveQueue {
     dirs: [SourceDir; 2],
-    /// Finished files that already got their second name, even if that name was removed after archiving. With their inode
-    /// numbers, because a merge replaces a snapshot.
-    known: BTreeSet<(String, u64)>,
+    /// Finished files that already got their second name, even if that name was removed after archiving.
+    known: BTreeSet<String>,
     /// Removed files that [`Self::scan`] has not reported yet, because a later step failed.
     given_up: Vec<String>,
     bytes_max: u64,
@@ -128,16 +128,10 @@ impl ArchiveQueue {
                 names.pop();
             }
             for name in names {
-                let source = dir.own.join(&name);
-                let file = match fs::metadata(&source) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                    found => (name, found?.ino()),
-                };
-                // A merged snapshot has to wait until the layer with its name has left the queue.
-                let is_waiting = || fs::metadata(dir.held.join(&file.0)).is_ok_and(|held| held.ino() == file.1);
-                if self.known.contains(&file) || link_or_copy(&source, &dir.held, &file.0)? || is_waiting() {
-                    present.insert(file);
+                if !self.known.contains(&name) {
+                    link_or_copy(&dir.own.join(&name), &dir.held, &name)?;
                 }
+                present.insert(name);
             }
             files += count(dir, &mut self.given_up)?;
         }
@@ -158,6 +152,8 @@ fn remove(file: &Path) -> io::Result<()> {
 pub struct ArchiveCopier {
     dirs: [SourceDir; 2],
     target: PathBuf,
+    /// The name of the last snapshot that [`Self::copy_whole_state`] has dealt with.
+    whole_state: Mutex<String>,
 }
 
 /// The name of [`ArchiveCopier`] in the API of released versions.
@@ -171,7 +167,7 @@ impl ArchiveCopier {
     /// `target` is created when the first file is archived.
     #[must_use]
     pub fn new(wal: &Path, snap: &Path, target: &Path) -> Self {
-        Self { dirs: source_dirs(wal, snap), target: target.join("member") }
+        Self { dirs: source_dirs(wal, snap), target: target.join("member"), whole_state: Mutex::default() }
     }
 
     /// Archives the waiting files, and returns the gap between archived segments, if there is one. Stops before a second gap,
@@ -191,12 +187,16 @@ impl ArchiveCopier {
 
     fn copy_until_second_gap(&self, dirs: &[SourceDir], gap: &mut Option<Gap>) -> io::Result<()> {
         for dir in dirs {
+            let target = self.target.join(if dir.has_segments { "wal" } else { "snap" });
+            if !dir.has_segments {
+                self.copy_whole_state(dir, &target)?;
+            }
+
             let names = dir.names(&dir.held)?;
             if names.is_empty() {
                 continue;
             }
 
-            let target = self.target.join(if dir.has_segments { "wal" } else { "snap" });
             create_subdirectory(&target)?;
             let seq = |name: &String| parse_segment_name(name).map(|(seq, _)| seq);
             let mut newest = dir.names(&target)?.last().and_then(seq);
@@ -210,8 +210,6 @@ impl ArchiveCopier {
                 if link_or_copy(&source, &target, &name)? {
                     *gap = gap.or(new_gap.map(|(newest, next)| Gap(newest, next)));
                     newest = newest.max(next);
-                } else if !dir.has_segments {
-                    replace_layer(&dir.held, &target, &name)?;
                 }
                 // Also necessary if the archive already had the file: an earlier attempt may have ended before this sync.
                 File::open(&target)?.sync_all()?;
@@ -220,24 +218,37 @@ impl ArchiveCopier {
         }
         Ok(())
     }
+
+    /// Archives the member's newest snapshot without a base, in place of the layer with its name. Otherwise each snapshot in the archive
+    /// would need all earlier ones, and none could expire.
+    fn copy_whole_state(&self, dir: &SourceDir, target: &Path) -> io::Result<()> {
+        let mut last = self.whole_state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newer = dir.names(&dir.own)?.into_iter().rev().take_while(|name| *name > *last);
+        let Some((reader, name)) = newer.find_map(|name| open_whole_state(&dir.own, &name).zip(Some(name))) else {
+            return Ok(());
+        };
+
+        if open_whole_state(target, &name).is_none() && reader.verify().is_ok() {
+            create_subdirectory(target)?;
+            let partial = target.join(format!("whole{TEMPORARY_SUFFIX}"));
+            remove(&partial)?;
+
+            // The reader keeps the content, even if the member removes the file during a slow copy.
+            let copy = || snapshot::copy_file(reader.file(), &FsFile::new(create_file(&partial)?));
+            fs::hard_link(dir.own.join(&name), &partial).or_else(|_| copy()).inspect_err(|_| drop(remove(&partial)))?;
+
+            fs::rename(&partial, target.join(&name))?;
+            File::open(target)?.sync_all()?;
+        }
+
+        *last = name;
+        Ok(())
+    }
 }
 
-/// Replaces an archived layer by the whole state into which the member has merged it. Otherwise each snapshot in the archive would
-/// need all earlier ones, and none could expire.
-fn replace_layer(held: &Path, target: &Path, name: &str) -> io::Result<()> {
-    let open = |directory| FsMedium::open(directory).map(|medium| LayerReader::open(&medium, name).ok());
-    let is_merged = open(target)?.is_some_and(|old| old.meta().base.is_some())
-        && open(held)?.is_some_and(|new| new.meta().base.is_none() && new.verify().is_ok());
-    if !is_merged {
-        return Ok(());
-    }
-
-    let partial = format!("{name}{TEMPORARY_SUFFIX}");
-    remove(&target.join(&partial))?;
-    if link_or_copy(&held.join(name), target, &partial)? {
-        fs::rename(target.join(partial), target.join(name))?;
-    }
-    Ok(())
+fn open_whole_state(directory: &Path, name: &str) -> Option<LayerReader<FsFile>> {
+    let reader = LayerReader::open(&FsMedium::open(directory).ok()?, name).ok()?;
+    reader.meta().base.is_none().then_some(reader)
 }
 
 /// Links a file into a directory, or copies it if links are impossible. Returns false if the directory already has the file, or
@@ -287,6 +298,8 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
     use crate::ids::RaftIndex;
     use crate::log::format::segment_name;

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, OtherLog, WAITING_BYTES_MAX};
+use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, HELD_NAME, OtherLog, WAITING_BYTES_MAX};
 use ringd_storage::dir::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, SegmentSeq, Term, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
@@ -16,7 +16,7 @@ use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::recover::{inspect, recover};
 use ringd_storage::log::salvage::salvage;
 use ringd_storage::log::wal::Wal;
-use ringd_storage::snapshot::{self, SnapshotMeta, SnapshotWriter, push_item, snapshot_name};
+use ringd_storage::snapshot::{self, LayerReader, SnapshotMeta, SnapshotWriter, push_item, snapshot_name};
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 
@@ -105,6 +105,10 @@ impl Member {
         assert!(self.writer.copy_log(self.log.synced_end(), &mut |gap| gaps.push(gap)).unwrap());
         self.writer.copy_snapshots().unwrap();
         gaps
+    }
+
+    fn archived_base(&self, index: u64) -> Option<SnapshotMarker> {
+        LayerReader::open(&self.snap, &snapshot_name(marker(index))).unwrap().meta().base
     }
 
     fn last_archived(&self) -> u64 {
@@ -261,6 +265,48 @@ fn expiry_keeps_all_that_later_states_need() {
     member.publish_snapshot(4, None);
     member.archive();
     assert_eq!(member.expire(100), (5, vec![4, 5]));
+}
+
+/// A file that waits may be given up, and the member then reports a gap.
+#[test]
+fn merged_snapshots_do_not_wait_and_only_the_newest_is_archived() {
+    let mut member = Member::new();
+    for base in [None, Some(1), Some(2)] {
+        member.write_segment(base);
+    }
+
+    for index in [2, 3] {
+        member.publish_snapshot(index, None);
+        assert_eq!(member.queue.scan().unwrap().files, 0);
+    }
+    member.archive();
+    assert_eq!([2, 3].map(|index| member.archived_base(index)), [Some(marker(1)), None]);
+}
+
+#[test]
+fn a_merged_snapshot_is_archived_although_its_layer_was_given_up() {
+    let mut member = Member::new();
+    member.write_segment(None);
+    member.publish_snapshot(2, Some(1));
+    member.queue.scan().unwrap();
+
+    member.publish_snapshot(2, None);
+    fs::remove_file(member.data.snap().path().join(HELD_NAME).join(snapshot_name(marker(2)))).unwrap();
+    member.archive();
+    assert_eq!(member.archived_base(2), None);
+}
+
+#[test]
+fn a_damaged_merged_snapshot_replaces_no_layer() {
+    let mut member = Member::new();
+    for base in [None, Some(1)] {
+        member.write_segment(base);
+    }
+
+    member.publish_snapshot(2, None);
+    member.data.snap().open(&snapshot_name(marker(2)), Access::ReadWrite).unwrap().write_at(b"bad", 0).unwrap();
+    member.archive();
+    assert_eq!(member.archived_base(2), Some(marker(1)));
 }
 
 #[test]
