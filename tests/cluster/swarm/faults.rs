@@ -11,7 +11,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::connection::TIMEOUT;
 use super::history::Request;
-use super::hosts::Hosts;
+use super::hosts::{Hosts, Program};
 use super::operator::Operator;
 use super::record::Cause;
 use super::relay::Relay;
@@ -70,6 +70,11 @@ impl Fault {
     pub fn blocks(&self, member: usize) -> bool {
         matches!(self, Self::Paused(own) | Self::FrozenDisk(own, _) if *own == member)
     }
+
+    /// Whether a request between members can stay without an answer or an error for as long as the fault lasts.
+    const fn silences_peers(&self) -> bool {
+        matches!(self, Self::Paused(_) | Self::Cut { .. } | Self::ForgottenConnections)
+    }
 }
 
 /// Processes.
@@ -117,6 +122,13 @@ impl Operator {
 
     pub fn wait_for_exit(&mut self, member: usize) {
         self.end(|fault| fault.blocks(member));
+
+        // An etcd leader asks its peers for their versions without a time limit, and doesn't exit before they have answered.
+        if self.hosts.hosts[member].program == Program::Etcd && self.faults().any(Fault::silences_peers) {
+            self.note(&format!("  m{member} gets signal {SIGKILL}, because etcd may wait for a silent peer"));
+            self.hosts.signal(member, SIGKILL);
+        }
+
         self.hosts.wait_for_exit(member, 0);
     }
 }
