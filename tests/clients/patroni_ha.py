@@ -6,7 +6,7 @@ PROGRAM is ringd or etcd. `failover`, the default, kills the leader of the membe
 and kills the new primary. `kills` kills the leader of the members ten times, and fails if the primary is demoted.
 `report-kills` only counts the demotions. Meanwhile, a client writes rows. Each acknowledged row must exist at the end.
 
-All processes run in a new process namespace, so that they end with this script, and without root, which PostgreSQL
+All processes run in a new process namespace, so that they end with the scenario, and without root, which PostgreSQL
 refuses. Each run has its own loopback addresses."""
 
 import json
@@ -35,8 +35,7 @@ VICTIM = "m1"
 def main(program, scenario="failover"):
     """Starts this script again in new namespaces, where it runs the scenario."""
     if os.environ.get("PATRONI_HA_INSIDE"):
-        with tempfile.TemporaryDirectory(prefix="ha-") as scratch:
-            SCENARIOS[scenario](program, Path(scratch)).run()
+        SCENARIOS[scenario](program, Path(os.environ["PATRONI_HA_SCRATCH"])).run()
         return
     bins = [Path(found).resolve().parent for found in [shutil.which("initdb")] if found]
     bins += sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
@@ -48,7 +47,10 @@ def main(program, scenario="failover"):
         inside = {**os.environ, "PATRONI_HA_INSIDE": str(os.getpid()), "POSTGRES_BIN": str(bins[0])}
         # As the first process of the namespace, the shell must wait for orphaned processes, which Patroni creates.
         command = [*NEW_NAMESPACE, "sh", "-c", '"$@"; exit $?', "sh", sys.executable, *sys.argv]
-        os.execvpe(command[0], command, inside)
+        # PostgreSQL outlives Patroni, and writes to this directory until the namespace ends.
+        with tempfile.TemporaryDirectory(prefix="ha-") as scratch:
+            status = subprocess.run(command, env={**inside, "PATRONI_HA_SCRATCH": scratch}, check=False).returncode
+        sys.exit(status)
 
 
 def wait_for(what, ready):
@@ -87,9 +89,6 @@ class Scenario:
             for log in sorted(self.scratch.glob("*.log")):
                 print(f"--- {log.name}\n{log.read_text()[-6000:]}", file=sys.stderr)
             raise
-        finally:
-            for process in [*self.nodes.values(), *self.members.values()]:
-                process.kill()
 
     def steps(self):
         for name in MEMBERS:
