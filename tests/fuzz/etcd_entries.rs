@@ -13,6 +13,7 @@ use ringd_storage::log::record::Record;
 use ringd_storage::payload::ProposalId;
 use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
+use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Range, Txn, Write};
 
 use super::{corpus, run};
 
@@ -37,6 +38,33 @@ fn description(wrapped: &Entry) -> String {
     describe::line(&describe::record(&Record::Entry(entry_ref(wrapped))))
 }
 
+/// A range that ends before its start is proposed as the empty range at its start.
+fn normalize_range(range: &mut KeyRange<'_>) {
+    if !matches!(range.end, b"" | b"\0") {
+        range.end = range.end.max(range.key);
+    }
+}
+
+fn normalize_txn(txn: &mut Txn<'_>) {
+    txn.compares.iter_mut().for_each(|compare| normalize_range(&mut compare.range));
+    for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        match operation {
+            Op::Range(Range { range, .. }) | Op::DeleteRange(DeleteRange { range, .. }) => normalize_range(range),
+            Op::Txn(nested) => normalize_txn(nested),
+            Op::Put(_) => {}
+        }
+    }
+}
+
+fn normalized(mut write: Write<'_>) -> Write<'_> {
+    match &mut write {
+        Write::DeleteRange(delete) => normalize_range(&mut delete.range),
+        Write::Txn(txn) => normalize_txn(txn),
+        _ => {}
+    }
+    write
+}
+
 #[test]
 fn wrapping_keeps_any_bytes() {
     run("etcd_entry", WORDS, |input, rng| {
@@ -51,7 +79,7 @@ fn wrapping_keeps_any_bytes() {
 }
 
 #[test]
-fn decoded_writes_are_translated_without_a_change() {
+fn the_translation_of_a_write_changes_only_reversed_ranges() {
     run("etcd_entry", WORDS, |input, rng| {
         let Ok((_, Request::Write(write))) = decode(input) else { return };
         let id = ProposalId { origin: MemberId::new(rng.next()), seq: rng.next() };
@@ -59,7 +87,7 @@ fn decoded_writes_are_translated_without_a_change() {
 
         let data = encode_proposal(&proposal, b"", EtcdVersion::V3_5).unwrap();
         let sent = unwrap(&entry(EntryType::EntryNormal, &data)).unwrap();
-        assert_eq!(decode(&sent.data).unwrap().1, Request::Write(write));
+        assert_eq!(decode(&sent.data).unwrap().1, Request::Write(normalized(write)));
         assert_eq!(wrap(&sent).data, data);
     });
 }
