@@ -157,7 +157,8 @@ impl Proposals {
 
     /// The sequence number of the next proposal.
     pub fn next_seq(&self) -> u64 {
-        self.first_seq + self.window.len() as u64
+        // In a replay, `first_seq` can be the ID of any request of etcd.
+        self.first_seq.saturating_add(self.window.len() as u64)
     }
 
     pub(crate) const fn etcd_version(&self) -> Option<EtcdVersion> {
