@@ -1,8 +1,12 @@
 //! Members without data that join an etcd cluster.
 
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+
 use ringd_messages::v3::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
+use ringd_testkit::transport::join;
 use ringd_testkit::v3::range_request;
-use ringd_testkit::wait_until;
+use ringd_testkit::{free_port, wait_for, wait_until};
 
 use super::replacement::Program::{Etcd, Ringd};
 use super::replacement::{Replacement, Stage};
@@ -63,6 +67,40 @@ fn a_learner_follows_etcd_and_can_be_removed_again() {
     cluster.call_once(0, &MemberRemoveRequest { id: cluster.id(new) }, "not found");
     cluster.wait_for_exit(new);
     cluster.put(0, "alone", "3");
+}
+
+/// A restarted etcd replays the changes of its members while it answers questions.
+#[test]
+fn a_member_joins_with_the_id_that_etcd_has_after_the_last_question() {
+    let mut cluster = Replacement::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]);
+    let advertised = cluster.nodes[0].peer_url.replace("https://", "");
+    let relay = wait_for("a free port", || TcpListener::bind(&advertised).ok());
+    let etcd = format!("127.0.0.1:{}", free_port());
+    cluster.members[0].etcd_flags.push(format!("--listen-peer-urls=https://{etcd}"));
+    cluster.start_etcd();
+
+    let new = cluster.add_learner(0);
+    let peer_urls = vec![cluster.nodes[new].peer_url.clone()];
+    let old = cluster.member_list(0).into_iter().find(|member| member.peer_urls == peer_urls).unwrap();
+    cluster.launch(new, Ringd);
+    let accept = move || relay.accept().unwrap().0;
+    let forward = move |caller| TcpStream::connect(&etcd).and_then(|server| join(caller, server)).ok();
+    forward(accept());
+
+    let second_question = accept();
+    cluster.call_once(0, &MemberRemoveRequest { id: old.id }, "not found");
+    // Within the same second, etcd would choose the removed ID again.
+    let add = MemberAddRequest { peer_urls, is_learner: true };
+    wait_until("another ID", || cluster.try_call(0, &add).is_ok());
+    forward(second_question);
+    thread::spawn(move || {
+        loop {
+            forward(accept());
+        }
+    });
+
+    cluster.wait_for_log(new, "the keys equal those of etcd");
+    assert_ne!(cluster.id(new), old.id);
 }
 
 #[test]

@@ -92,12 +92,7 @@ impl Transport {
             }
             (true, false) => encrypt(client, server, protocol),
             (false, true) => translate(&client, &GrpcClient::on(server)?),
-            (false, false) => {
-                let (to_server, from_server) = (server.try_clone()?, client.try_clone()?);
-                thread::spawn(move || copy(&client, &to_server));
-                copy(&server, &from_server);
-                Ok(())
-            }
+            (false, false) => join(client, server),
         }
     }
 }
@@ -160,6 +155,14 @@ fn pair() -> io::Result<(TcpStream, TcpStream)> {
     one.set_nodelay(true)?;
     other.set_nodelay(true)?;
     Ok((one, other))
+}
+
+/// Starts threads that copy between two connections.
+pub fn join(client: TcpStream, server: TcpStream) -> io::Result<()> {
+    let (to_server, to_client) = (server.try_clone()?, client.try_clone()?);
+    thread::spawn(move || copy(&client, &to_server));
+    thread::spawn(move || copy(&server, &to_client));
+    Ok(())
 }
 
 /// Copies until the connection `from` ends, and then ends `to`.

@@ -48,7 +48,11 @@ pub async fn ask_cluster(tls: &TlsContext, url: &Url, limit: Duration) -> Result
     let version =
         parse_version(&get("/version", ASK_LIMIT).await?.body).ok_or_else(|| "it reports no version".to_owned())?;
     let is_downgrading = get("/downgrade/enabled", OPTIONAL_ASK_LIMIT).await.is_ok_and(|answer| answer.body == b"true");
-    Ok(ClusterFacts { etcd: Some(EtcdCluster { version, is_downgrading }), ..facts })
+
+    // While a restarted etcd replays its log, its list may have a removed member with the URLs of this one. etcd 3.5 and later
+    // catch up before they answer the question above.
+    let facts = ask(tls, url, limit).await?;
+    Ok(ClusterFacts { etcd: facts.lacks_term.then_some(EtcdCluster { version, is_downgrading }), ..facts })
 }
 
 /// The version of the cluster in the answer to `/version`, or that of the member if the cluster has none yet.
