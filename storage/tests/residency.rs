@@ -4,17 +4,27 @@ mod files {
     pub mod common;
 }
 
+use std::os::unix::fs::FileExt as _;
+
 use files::common::{IDENTITY, append, entry, options, sync};
 use ringd_storage::dir::datadir::DataDir;
-use ringd_storage::io::fs::FsFile;
 use ringd_storage::log::format::SEGMENT_BYTES;
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::Wal;
 
+fn counter(label: &str) -> u64 {
+    let counters = std::fs::read_to_string("/proc/self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix(label)).unwrap().parse().unwrap()
+}
+
 /// The number of system calls with which this process has written.
 fn write_calls() -> u64 {
-    let counters = std::fs::read_to_string("/proc/self/io").unwrap();
-    counters.lines().find_map(|line| line.strip_prefix("syscw: ")).unwrap().parse().unwrap()
+    counter("syscw: ")
+}
+
+/// The number of bytes that the disk has read for this process.
+fn fetched_bytes() -> u64 {
+    counter("read_bytes: ")
 }
 
 #[test]
@@ -39,9 +49,13 @@ fn zeros_and_frames_are_written_in_large_parts_without_the_page_cache() {
 
     for name in std::fs::read_dir(data.wal().path()).unwrap() {
         let path = name.unwrap().path();
-        let file = FsFile::new(std::fs::File::open(&path).unwrap());
-        // An attempt may load its page, and those after it.
-        let mut offsets = (0..4).rev().map(|quarter| quarter * SEGMENT_BYTES / 4);
-        assert!(!offsets.any(|offset| file.read_cached_at(&mut [0], offset)), "{}", path.display());
+        let file = std::fs::File::open(&path).unwrap();
+
+        // A read also loads the pages after it. `RWF_NOWAIT` is no test of the cache: it succeeds if the disk is fast enough.
+        for offset in (0..4).rev().map(|quarter| quarter * SEGMENT_BYTES / 4) {
+            let before = fetched_bytes();
+            let is_inside = file.read_at(&mut [0], offset).unwrap() == 1;
+            assert!(!is_inside || fetched_bytes() > before, "byte {offset} of {} was cached", path.display());
+        }
     }
 }
