@@ -11,30 +11,46 @@ use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::rejoin_notes::RejoinNotes;
 
 use super::boot::role;
-use super::boot::rounds::LATE_ASK_LIMIT;
+use super::boot::rounds::{LATE_ASK_LIMIT, Rounds};
 use super::boot::survey::{self, Survey, Target};
 use super::peers::admission;
 use super::peers::streams::PeerStreams;
 use crate::config::server::Config;
 use crate::core::cluster::directory::{AtPath, must_leave};
-use crate::core::cluster::start::{self, Decision, Disk};
+use crate::core::cluster::start::{self, Decision, Disk, Round};
 
 /// The longest time between two comparisons of the open directories with their paths.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
-/// Restarts a removed member if its cluster has a new one with its peer URL. Start scripts remove a member and add it again.
-pub async fn as_successor(config: &Config, streams: &PeerStreams) {
-    let is_possible = streams.member.node.borrow().may_have_successor();
-    if is_possible && !would_resume(config, streams).await {
-        admission::dispute_log(streams, "the cluster has a new member with the peer URL of this one");
+/// Whether the cluster of a removed member has a new one with its peer URL. Start scripts remove a member and add it again.
+pub async fn has_successor(config: &Config, streams: &PeerStreams) -> bool {
+    let (node, mut rounds) = (&streams.member.node, Rounds::begin());
+    while node.borrow().may_have_successor() {
+        let Some(round) = ask(config, streams).await else { break };
+        if !would_resume(config, streams, &round) {
+            return true;
+        }
+        if !node.borrow().awaits_list(&round) {
+            break;
+        }
+
+        let what = "this member was removed, and waits for a list of the members, in case it was added again";
+        rounds.warn(what.to_owned(), ". If it wasn't, stop this process");
+        rounds.pause().await;
     }
+    false
+}
+
+/// Restarts a removed member after [`has_successor`].
+pub fn as_successor(streams: &PeerStreams) -> ! {
+    admission::dispute_log(streams, "the cluster has a new member with the peer URL of this one")
 }
 
 /// Restarts a member that has founded a cluster, if the members of its earlier one call. Never ends.
 pub async fn for_former_peers(config: Config, streams: Rc<PeerStreams>) {
     loop {
         streams.former_peer_called.wait().await;
-        if !would_resume(&config, &streams).await {
+        if ask(&config, &streams).await.is_some_and(|round| !would_resume(&config, &streams, &round)) {
             admission::dispute_log(
                 &streams,
                 "members of another cluster know this member, and connect to its peer URL",
@@ -43,15 +59,18 @@ pub async fn for_former_peers(config: Config, streams: Rc<PeerStreams>) {
     }
 }
 
-async fn would_resume(config: &Config, streams: &PeerStreams) -> bool {
+async fn ask(config: &Config, streams: &PeerStreams) -> Option<Round> {
     let (calls, urls) = streams.callers.recent();
     let further = peers(streams).chain(urls.into_iter().map(|urls| Target::new(None, urls))).collect();
     let survey = Survey::take(config, &streams.tls, further, LATE_ASK_LIMIT).await;
 
     let own = streams.member.node.borrow().disputed_log().own;
-    let Ok(round) = survey.round(config, Some(own), calls, Duration::MAX).await else { return true };
+    survey.round(config, Some(own), calls, Duration::MAX).await.ok()
+}
+
+fn would_resume(config: &Config, streams: &PeerStreams, round: &Round) -> bool {
     let settings = start::Settings { is_forced: false, ..survey::settings(config, None) };
-    let decision = start::decide(&Disk::Log(streams.member.node.borrow().disputed_log()), &settings, &round);
+    let decision = start::decide(&Disk::Log(streams.member.node.borrow().disputed_log()), &settings, round);
     matches!(decision, Decision::Resume | Decision::Refuse(_))
 }
 

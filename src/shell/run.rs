@@ -116,16 +116,18 @@ pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
 
         let removed = async {
             streams.member.signals.may_leave.wait().await;
-            StopReason::Removed
+            StopReason::Removed { has_successor: restart::has_successor(config, &streams).await }
         };
         match or(stop, removed).await {
             StopReason::Signal(signal) => {
                 stop_cleanly(&streams, &format!("received signal {signal}")).await;
                 ending::end_by(signal)
             }
-            StopReason::Removed => {
+            StopReason::Removed { has_successor } => {
                 stop_cleanly(&streams, "this member was removed").await;
-                restart::as_successor(config, &streams).await;
+                if has_successor {
+                    restart::as_successor(&streams);
+                }
                 Ok(())
             }
         }
@@ -134,7 +136,7 @@ pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
 
 enum StopReason {
     Signal(i32),
-    Removed,
+    Removed { has_successor: bool },
 }
 
 /// Starts a member or a proxy. Returns `None` for a proxy.

@@ -1,9 +1,13 @@
 //! Members that have lost their data, and start with their usual flags.
 
 use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::io::fs::FsMedium;
@@ -12,13 +16,14 @@ use ringd_storage::log::rejoin_notes::{Loss, mark_unusable};
 use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{flip_bit, scratch_on_disk, tail_segment, wait_until};
+use ringd_testkit::{flip_bit, free_port, scratch_on_disk, tail_segment, transport, wait_until};
 
 use super::common::{SOME, damage_log, needed_byte};
 use super::load::Load;
 use crate::tls::common::mutual_flags;
 
 const EXISTING: &str = "--initial-cluster-state=existing";
+const WAITS_FOR_LIST: &str = "waits for a list of the members";
 pub(super) const VOTES_AGAIN: &str = "has caught up, and votes again";
 
 /// Starts a member whose flags name all nodes.
@@ -401,6 +406,52 @@ fn a_member_that_was_removed_and_added_again_joins_as_the_new_one() {
     cluster.wait_for_log(2, VOTES_AGAIN);
     assert_eq!(cluster.metric(2, "ringd_rejoins_total"), 1.0);
     assert!(cluster.log(2).contains("member/replaced-1;"), "{}", cluster.log(2));
+}
+
+/// Puts a relay at the peer URL of a member. The relay drops the requests for the list of members while `drops` is set.
+fn drop_lists(cluster: &mut Cluster, member: usize, drops: &Arc<AtomicBool>) {
+    const REQUEST: [u8; 12] = *b"GET /members";
+    let (node, port, drops) = (&mut cluster.nodes[member], free_port(), Arc::clone(drops));
+    let listener = TcpListener::bind(node.peer_url.replace("http://", "")).expect("a free port");
+    node.flags.push(format!("--listen-peer-urls=http://127.0.0.1:{port}"));
+
+    let relay = move |client: TcpStream| {
+        let mut first = [0; REQUEST.len()];
+        client.peek(&mut first)?;
+        if first == REQUEST && drops.load(SeqCst) {
+            return Ok(());
+        }
+        transport::join(client, TcpStream::connect(("127.0.0.1", port))?)
+    };
+    std::thread::spawn(move || listener.incoming().flatten().map(relay).for_each(drop));
+}
+
+#[test]
+fn a_member_that_learns_of_its_removal_waits_for_the_list_that_may_have_its_successor() {
+    let (mut cluster, drops) = (Cluster::new(3, &[]).with_elections(), Arc::default());
+    drop_lists(&mut cluster, 0, &drops);
+    drop_lists(&mut cluster, 1, &drops);
+    let mut cluster = with_key(cluster.started());
+    cluster.stop(2);
+    cluster.remove(0, 2);
+
+    drops.store(true, SeqCst);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, WAITS_FOR_LIST);
+    drops.store(false, SeqCst);
+    assert_eq!(cluster.wait_for_exit(2).0, Some(0));
+
+    drops.store(true, SeqCst);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, WAITS_FOR_LIST);
+    cluster.stop(2);
+
+    cluster.add(0, 2);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, WAITS_FOR_LIST);
+    drops.store(false, SeqCst);
+    cluster.wait_for_log(2, "as the new member");
+    assert!(has(&cluster, 2, "old"));
 }
 
 #[test]

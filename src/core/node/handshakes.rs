@@ -17,7 +17,7 @@ use crate::cluster::history_id::{HistoryClaim, Relation};
 use crate::cluster::logged_members::LoggedMembers;
 use crate::cluster::membership::BOOTSTRAP_TERM;
 use crate::cluster::process_info::{GENERATIONS_MAX, Objection, ProcessInfo};
-use crate::cluster::start::{Call, Log, has_its_data};
+use crate::cluster::start::{self, Call, Log, Round, has_its_data};
 use crate::event::Standing;
 use crate::input::Input;
 use crate::raft::replica::Replica;
@@ -257,6 +257,13 @@ impl Node {
     #[must_use]
     pub fn may_have_successor(&self) -> bool {
         self.follows_rejoin_rule() && !self.start.is_published()
+    }
+
+    /// Whether a removed member asks again before it exits. A peer that has reported the removal may be unreachable a moment later.
+    #[must_use]
+    pub fn awaits_list(&self, round: &Round) -> bool {
+        let own = Identity { cluster: self.shared.config.cluster, member: self.shared.config.id };
+        self.removal.is_reported() && !start::shows_removal(own, round)
     }
 
     #[must_use]

@@ -17,7 +17,7 @@ const LATE_PAUSE: Duration = Duration::from_secs(1);
 /// Time before the first warning, so that members which are started one after the other cause none.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-pub(super) struct Rounds {
+pub struct Rounds {
     begun: Instant,
     /// The time in which this process hasn't run, and couldn't notice calls.
     stalled: Duration,

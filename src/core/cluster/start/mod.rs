@@ -151,6 +151,12 @@ pub fn decide(disk: &Disk, settings: &Settings, round: &Round) -> Decision {
     decision
 }
 
+/// Whether a list of the cluster lacks the member `own`. Only such a list can show that no new member has its peer URL.
+#[must_use]
+pub fn shows_removal(own: Identity, round: &Round) -> bool {
+    round.reports().any(|it| it.cluster == own.cluster && it.has_list() && !it.members.contains(&own.member))
+}
+
 /// Whether the files may have acknowledged writes that the cluster lacks, in which this member continues as `new`.
 #[must_use]
 pub fn may_be_only_copy(disk: &Disk, new: Identity, round: &Round) -> bool {
