@@ -89,7 +89,7 @@ impl Mirror {
     /// Returns `None` if etcd can't read a part of the append.
     fn translate(&self, append: &Append) -> Option<LogWrite> {
         let mut write = LogWrite::default();
-        for record in append.records() {
+        for record in append.mirrored_records() {
             match record {
                 Record::SnapshotMarker { marker, .. } if self.staged.contains(&marker) => write.snapshot = Some(marker),
                 Record::SnapshotMarker { .. } => return None,

@@ -38,6 +38,8 @@ pub struct Append {
     pub(crate) replaces_log: Option<SnapshotMarker>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) hard_state: Option<HardState>,
+    /// A hard state that commits `entries`. Only etcd's log gets it: a start in a trial drops the entries that this log lacks.
+    pub(crate) etcd_hard_state: Option<HardState>,
     /// Whether the append must become durable. False if it only contains a newer commit index.
     pub must_sync: bool,
 }
@@ -50,14 +52,12 @@ impl Append {
         let entries = self.entries.iter().map(|entry| Record::Entry(entry_ref(entry)));
         let hard_state =
             self.hard_state.as_ref().filter(|_| self.ready.0 == 0 || !mutation::is_on(Mutation::DropHardState));
-        let hard_state = hard_state.map(|state| {
-            Record::HardState(StoredHardState {
-                term: Term::new(state.term),
-                vote: MemberId::new(state.vote),
-                commit: RaftIndex::new(state.commit),
-            })
-        });
-        marker.into_iter().chain(entries).chain(hard_state)
+        marker.into_iter().chain(entries).chain(hard_state.map(hard_state_record))
+    }
+
+    /// The records for etcd's log during a trial.
+    pub(crate) fn mirrored_records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.records().chain(self.etcd_hard_state.as_ref().map(hard_state_record))
     }
 
     /// Whether the append consists of a hard state, which a later hard state replaces.
@@ -68,6 +68,14 @@ impl Append {
     pub fn entry_count(&self) -> usize {
         self.entries.len()
     }
+}
+
+fn hard_state_record(state: &HardState) -> Record<'_> {
+    Record::HardState(StoredHardState {
+        term: Term::new(state.term),
+        vote: MemberId::new(state.vote),
+        commit: RaftIndex::new(state.commit),
+    })
 }
 
 /// Converts an entry to its WAL record.
@@ -222,5 +230,12 @@ pub struct ProposedChange(pub(crate) ConfChange);
 #[must_use]
 pub fn first_append(entries: Vec<Entry>, term: Term, commit: RaftIndex) -> Append {
     let hard_state = HardState { term: term.get(), commit: commit.get(), ..HardState::default() };
-    Append { ready: ReadyNumber(0), replaces_log: None, entries, hard_state: Some(hard_state), must_sync: true }
+    Append {
+        ready: ReadyNumber(0),
+        replaces_log: None,
+        entries,
+        hard_state: Some(hard_state),
+        etcd_hard_state: None,
+        must_sync: true,
+    }
 }

@@ -639,6 +639,7 @@ impl Replica {
                     replaces_log,
                     entries,
                     hard_state,
+                    etcd_hard_state: None,
                     must_sync,
                 });
             }
@@ -741,18 +742,19 @@ impl Replica {
             replaces_log: None,
             entries: Vec::new(),
             hard_state: Some(hard_state),
+            etcd_hard_state: None,
             must_sync: false,
         })
     }
 
-    /// Lets the hard state of the newest append commit its entries, if they only have to become durable on this member.
+    /// Lets etcd's log commit the entries of the newest append, if they only have to become durable on this member.
     pub(crate) fn commit_if_alone(&self, append: &mut Append) {
         if let Some(last) = append.entries.last()
             && self.is_leader()
             && self.is_only_voter(self.id())
             && !self.change_is_pending()
         {
-            append.hard_state = Some(HardState { commit: last.index, ..self.raw.raft.hard_state() });
+            append.etcd_hard_state = Some(HardState { commit: last.index, ..self.raw.raft.hard_state() });
         }
     }
 

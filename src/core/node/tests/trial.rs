@@ -15,6 +15,7 @@ use super::v3::{put, write};
 use super::*;
 use crate::etcd::checks::{Check, Checks};
 use crate::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
+use crate::etcd::mirror::Mirror;
 use crate::etcd::trial::Program::{Etcd, Ringd, Unknown};
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::etcd_data;
@@ -135,17 +136,36 @@ fn a_trial_has_only_entries_that_etcd_can_read() {
 }
 
 #[test]
-fn the_log_commits_a_write_after_a_tick_and_that_of_an_only_voter_at_once() {
-    for (programs, ticks) in [(&[Etcd, Ringd, Ringd][..], 2), (&[Ringd], 0)] {
+fn the_log_commits_a_write_after_a_tick() {
+    for programs in [&[Etcd, Ringd, Ringd][..], &[Ringd]] {
         let mut cluster = TestCluster::with_policy(programs, manual());
         let put = Write::Put(Put::new(b"a", b""));
         cluster.input(0, Input::Propose { token: token(1), command: Command::V3(put) });
         cluster.run();
         assert_eq!(cluster.nodes[0].mvcc().keys(), 1);
 
-        cluster.tick(ticks);
+        cluster.tick(2);
         assert!(cluster.disks.iter().all(|disk| disk.hard_state.commit == cluster.nodes[0].applied()), "{programs:?}");
     }
+}
+
+#[test]
+fn an_only_voter_commits_a_write_at_once_only_in_the_log_of_etcd() {
+    let mut cluster = TestCluster::with_policy(&[Ringd], manual());
+    let before = cluster.nodes[0].applied();
+    let put = Write::Put(Put::new(b"a", b""));
+    cluster.input(0, Input::Propose { token: token(1), command: Command::V3(put) });
+    cluster.nodes[0].poll_effects(cluster.now, &mut cluster.effects[0]);
+
+    let mut mirror = Mirror::default();
+    for append in &cluster.effects[0].appends {
+        mirror.append(append);
+        cluster.disks[0].append(append);
+    }
+
+    let write = mirror.take().writes.pop().unwrap();
+    assert_eq!(write.hard_state.unwrap().commit, write.entries.last().unwrap().index);
+    assert_eq!(cluster.disks[0].hard_state.commit, before);
 }
 
 #[test]
