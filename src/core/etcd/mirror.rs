@@ -80,7 +80,10 @@ impl Mirror {
         match self.batch.writes.last_mut() {
             Some(last) if write.snapshot.is_none() => {
                 last.entries.extend(write.entries);
-                last.hard_state = write.hard_state.or(last.hard_state);
+                // The commit index of an only voter is ahead of raft's.
+                let committed = last.hard_state.map(|state| state.commit).unwrap_or_default();
+                let state = write.hard_state.map(|state| HardState { commit: state.commit.max(committed), ..state });
+                last.hard_state = state.or(last.hard_state);
             }
             _ => self.batch.writes.push(write),
         }
@@ -150,6 +153,16 @@ mod tests {
         // An etcd leader replaces the takeover.
         mirror.append(&append(3, Command::Etcd(b"d")));
         assert_eq!(mirror.take(), MirrorBatch::default());
+    }
+
+    #[test]
+    fn a_later_hard_state_takes_no_commit_back() {
+        let mut mirror = Mirror::default();
+        mirror.append(&append(5, Command::Etcd(b"a")));
+        mirror.append(&first_append(Vec::new(), Term::new(2), RaftIndex::new(4)));
+
+        let state = mirror.take().writes[0].hard_state.unwrap();
+        assert_eq!((state.term.get(), state.commit.get()), (2, 5));
     }
 
     #[test]
