@@ -1,21 +1,12 @@
-//! The keys that a user may access, and whether they include all keys of a lease.
-//!
-//! Each put with a lease needs the permission for all keys of the lease. A [`KeySet`] therefore remembers the ranges that
-//! cover it, and checks only new keys.
+//! The keys that a user may access.
 //!
 //! Invariant: [`KeyRanges`] never shrink. A user who loses a permission gets new ones.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::rc::{Rc, Weak};
 
 use ringd_storage::payload::v3::KeyRange;
-
-/// Smaller sets remember nothing, because checking their keys is fast, and most leases have one key.
-const REMEMBERING_KEYS_MIN: usize = if cfg!(test) { 1 } else { 16 };
-/// Maximum number of [`KeyRanges`] that a set remembers.
-const REMEMBERED_MAX: usize = 16;
 
 /// The exclusive end of a range, or `None` for a range without an end.
 type End = Option<Box<[u8]>>;
@@ -54,13 +45,12 @@ impl KeyRanges {
         })
     }
 
-    /// Whether all of `keys` are included. The cost depends on the number of different ranges that contain them.
-    fn cover_all(&self, keys: &BTreeSet<Box<[u8]>>) -> bool {
-        let (all, mut next) = (self.0.borrow(), keys.first());
+    /// Whether all keys of a set are included. `first_from` returns the first key of the set that isn't below its argument.
+    pub(super) fn cover_all<'a>(&self, mut first_from: impl FnMut(&[u8]) -> Option<&'a [u8]>) -> bool {
+        let (all, mut next) = (self.0.borrow(), first_from(b""));
         while let Some(key) = next {
             let Some(end) = end_around(&all, key) else { return false };
-            next =
-                end.as_deref().and_then(|end| keys.range::<[u8], _>((Bound::Included(end), Bound::Unbounded)).next());
+            next = end.as_deref().and_then(&mut first_from);
         }
         true
     }
@@ -71,58 +61,6 @@ impl KeyRanges {
 fn end_around<'a>(all: &'a BTreeMap<Box<[u8]>, End>, key: &[u8]) -> Option<&'a End> {
     let (_, end) = all.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
     end.as_deref().is_none_or(|end| key < end).then_some(end)
-}
-
-/// The keys of a lease.
-#[derive(Default)]
-pub(super) struct KeySet {
-    keys: BTreeSet<Box<[u8]>>,
-    /// Ranges that include all keys, oldest first.
-    covering: RefCell<Vec<Weak<KeyRanges>>>,
-}
-
-impl KeySet {
-    pub(super) const fn keys(&self) -> &BTreeSet<Box<[u8]>> {
-        &self.keys
-    }
-
-    /// Returns false if the set already has the key.
-    pub(super) fn insert(&mut self, key: &[u8]) -> bool {
-        let range = KeyRange::one(key);
-        self.covering.get_mut().retain(|ranges| ranges.upgrade().is_some_and(|ranges| ranges.cover(&range)));
-        self.keys.insert(key.into())
-    }
-
-    /// Returns false if the set doesn't have the key.
-    pub(super) fn remove(&mut self, key: &[u8]) -> bool {
-        self.keys.remove(key)
-    }
-
-    pub(super) fn pop(&mut self) -> Option<Box<[u8]>> {
-        self.keys.pop_last()
-    }
-
-    /// Whether `ranges` include all keys.
-    pub(super) fn is_covered_by(&self, ranges: &Rc<KeyRanges>) -> bool {
-        if self.is_known_to_be_in(ranges) {
-            return true;
-        }
-
-        let is_covered = ranges.cover_all(&self.keys);
-        if is_covered && self.keys.len() >= REMEMBERING_KEYS_MIN {
-            let mut covering = self.covering.borrow_mut();
-            if covering.len() == REMEMBERED_MAX {
-                covering.remove(0);
-            }
-            covering.push(Rc::downgrade(ranges));
-        }
-        is_covered
-    }
-
-    fn is_known_to_be_in(&self, ranges: &Rc<KeyRanges>) -> bool {
-        // A weak pointer keeps its allocation, so other ranges can't have the same address.
-        self.covering.borrow().iter().any(|known| std::ptr::eq(known.as_ptr(), Rc::as_ptr(ranges)))
-    }
 }
 
 #[cfg(test)]
@@ -168,23 +106,6 @@ mod tests {
         assert_eq!(open.0.borrow().len(), 1);
     }
 
-    #[test]
-    fn covered_keys_are_checked_only_once() {
-        let (ranges, mut set) = (Rc::new(KeyRanges::default()), KeySet::default());
-        for number in 0..1000_u32 {
-            ranges.add(&KeyRange::one(&number.to_be_bytes()));
-            set.insert(&number.to_be_bytes());
-            assert_eq!(set.is_known_to_be_in(&ranges), number > 0);
-            assert!(set.is_covered_by(&ranges));
-        }
-        assert!(!set.is_covered_by(&Rc::default()));
-
-        set.insert(b"other");
-        assert!(!set.is_covered_by(&ranges));
-        set.remove(b"other");
-        assert!(set.is_covered_by(&ranges));
-    }
-
     proptest! {
         #[test]
         fn a_range_is_covered_if_all_its_keys_are(
@@ -197,7 +118,7 @@ mod tests {
                 key: &keys[from as usize],
                 end: match to { 0 => b"", 9 => b"\0", to => &keys[to as usize + 1] },
             };
-            let ranges = Rc::new(KeyRanges::default());
+            let ranges = KeyRanges::default();
             for &given in &given {
                 ranges.add(&range(given));
             }
@@ -210,10 +131,10 @@ mod tests {
             if !wanted.is_empty() {
                 prop_assert_eq!(ranges.cover(&asked), is_covered);
             }
-            let mut set = KeySet::default();
-            for key in &wanted {
-                set.insert(key);
-                prop_assert_eq!(set.is_covered_by(&ranges), set.keys().iter().all(|key| is_allowed(key)));
+            for end in 0..=wanted.len() {
+                let set = &wanted[..end];
+                let is_covered = ranges.cover_all(|from| set.iter().map(Vec::as_slice).find(|key| *key >= from));
+                prop_assert_eq!(is_covered, set.iter().all(|key| is_allowed(key)));
             }
         }
     }

@@ -24,7 +24,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ use ringd_storage::ids::{LeaseId, Revision, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::v3::LeaseRecord;
 
-use super::coverage::KeySet;
+use super::leased_keys::LeasedKeys;
 use crate::step::Step;
 
 /// The longest TTL in seconds, as in etcd.
@@ -88,12 +87,12 @@ struct LeaseState {
     end: Duration,
     /// The time of the next check, which is also the position in [`Leases::schedule`].
     check_at: Duration,
-    keys: KeySet,
 }
 
 #[derive(Default)]
 pub(super) struct Leases {
     all: BTreeMap<LeaseId, LeaseState>,
+    keys: LeasedKeys,
     /// The time of the next check for each lease.
     schedule: BTreeSet<(Duration, LeaseId)>,
     /// Monotonic time since this value was created, as of the last tick.
@@ -178,7 +177,7 @@ impl Leases {
     /// deadlines there are by a wall clock, possibly that of another member.
     pub(super) fn insert(&mut self, id: LeaseId, written: LeaseRecord) {
         let end = self.clock + full_ttl(&written);
-        self.all.insert(id, LeaseState { written, end, check_at: end, keys: KeySet::default() });
+        self.all.insert(id, LeaseState { written, end, check_at: end });
         self.schedule.insert((end, id));
         self.bytes += LEASE_BYTES;
         self.count += 1;
@@ -188,7 +187,7 @@ impl Leases {
     /// Removes a lease that has no keys.
     pub(super) fn end(&mut self, id: LeaseId) {
         let Some(lease) = self.all.remove(&id) else { return };
-        assert!(lease.keys.keys().is_empty(), "leases: the keys of a lease are deleted first");
+        self.keys.forget(id);
         self.schedule.remove(&(lease.check_at, id));
         self.bytes -= LEASE_BYTES;
         self.count -= 1;
@@ -205,25 +204,20 @@ impl Leases {
     }
 
     pub(super) fn attach(&mut self, id: LeaseId, key: &[u8]) {
-        if let Some(lease) = self.all.get_mut(&id)
-            && lease.keys.insert(key)
-        {
+        if self.contains(id) && self.keys.insert(id, key) {
             self.bytes += key.len() as u64 + LEASED_KEY_BYTES;
         }
     }
 
     pub(super) fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        if id != LeaseId::NONE
-            && let Some(lease) = self.all.get_mut(&id)
-            && lease.keys.remove(key)
-        {
+        if id != LeaseId::NONE && self.keys.remove(id, key) {
             self.bytes -= key.len() as u64 + LEASED_KEY_BYTES;
         }
     }
 
     /// The first key of a lease.
     pub(super) fn first_key(&self, id: LeaseId) -> Option<Box<[u8]>> {
-        self.all.get(&id)?.keys.keys().first().cloned()
+        self.keys.first(id).map(Into::into)
     }
 
     /// Whether a `LeaseExpire` entry with the time `at` ends a lease.
@@ -323,15 +317,8 @@ impl Leases {
         Some(LeaseView { granted_ttl: ttl, remaining: left.as_secs().min(ttl) })
     }
 
-    /// The keys of a lease, or `None` if the lease doesn't exist.
-    pub(super) fn key_set(&self, id: LeaseId) -> Option<&KeySet> {
-        self.all.get(&id).map(|lease| &lease.keys)
-    }
-
-    /// See [`super::Mvcc::lease_keys`].
-    pub(super) fn keys(&self, id: LeaseId, from: &[u8]) -> impl Iterator<Item = &[u8]> {
-        let from = (Bound::Included(from), Bound::Unbounded);
-        self.all.get(&id).into_iter().flat_map(move |lease| lease.keys.keys().range::<[u8], _>(from).map(|key| &**key))
+    pub(super) const fn keys(&self) -> &LeasedKeys {
+        &self.keys
     }
 
     /// See [`super::Mvcc::due_leases`].
@@ -410,16 +397,9 @@ impl Leases {
 
     /// Frees a part of the leases of a replaced key space.
     pub(super) fn free_step(&mut self) -> Step {
-        for _ in 0..CHECKED_MAX.min(self.schedule.len()) {
-            self.schedule.pop_last();
-        }
-        for _ in 0..CHECKED_MAX {
-            let Some(mut last) = self.all.last_entry() else { return Step::Done };
-            if last.get_mut().keys.pop().is_none() {
-                last.remove();
-            }
-        }
-        Step::More
+        let mut free_one =
+            || self.keys.free_one() || self.schedule.pop_last().is_some() || self.all.pop_last().is_some();
+        Step::more_if((0..CHECKED_MAX).all(|_| free_one()))
     }
 }
 

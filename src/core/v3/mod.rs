@@ -9,7 +9,7 @@
 //! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
-//! | `lease`, `watch`, `backlog`, `intervals` | leases and watchers |
+//! | `lease`, `leased_keys`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `etcd` | the rules for etcd's entries |
 //! | `record` | versions from etcd's database, and from requests with unknown results |
@@ -50,6 +50,7 @@ mod intervals;
 mod key_value;
 mod known_hashes;
 mod lease;
+mod leased_keys;
 mod load;
 mod lost_value;
 mod needed;
@@ -430,7 +431,7 @@ impl Mvcc {
 
     /// The keys of a lease in order, starting at `from`. An empty `from` stands for the first one.
     pub fn lease_keys(&self, id: LeaseId, from: &[u8]) -> impl Iterator<Item = &[u8]> {
-        self.leases.keys(id, from)
+        self.leases.keys().of(id, from)
     }
 
     /// All leases in the order of their IDs, starting at `from`.

@@ -33,7 +33,7 @@ impl AuthStore {
 
         let user = self.users.get(by.user);
         let is_root = user.is_some_and(|user| user.roles.contains(ROOT));
-        let is_empty = |lease| leases.key_set(lease).is_none_or(|set| set.keys().is_empty());
+        let is_empty = |lease| leases.keys().first(lease).is_none();
         permissions::check(request, &mut |needed| match needed {
             NeededPermission::AnyUser => Ok(()),
             NeededPermission::Root | NeededPermission::WriteLease(_) if is_root => Ok(()),

@@ -339,7 +339,7 @@ impl AuthStore {
         permissions::check(request, &mut |needed| {
             // A lease without keys needs no permission.
             if let NeededPermission::ReadLease(id) | NeededPermission::WriteLease(id) = needed
-                && leases.key_set(id).is_none_or(|set| set.keys().is_empty())
+                && leases.keys().first(id).is_none()
             {
                 return Ok(());
             }
@@ -357,12 +357,8 @@ impl AuthStore {
                 NeededPermission::Role(role) => user.roles.contains(role),
                 NeededPermission::Read(range) => permissions.read.cover(&range),
                 NeededPermission::Write(range) => permissions.write.cover(&range),
-                NeededPermission::ReadLease(id) => {
-                    leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.read))
-                }
-                NeededPermission::WriteLease(id) => {
-                    leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.write))
-                }
+                NeededPermission::ReadLease(id) => leases.keys().are_covered(id, &permissions.read),
+                NeededPermission::WriteLease(id) => leases.keys().are_covered(id, &permissions.write),
             }
     }
 
