@@ -29,6 +29,7 @@ pub mod cluster {
     mod forged;
     mod histories;
     mod impostor;
+    mod leases;
     mod locks;
     mod long_values;
     mod membership;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringd_storage::etcd::notes::EtcdRelease;
-use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
+use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, UnixNanos};
 use ringd_storage::log::rejoin_notes::Generations;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::ErasureReport;
@@ -93,6 +93,8 @@ pub enum Input<'a> {
     /// A linearizable read. The token is returned in [`Effects::reads_ready`] when the local state is recent enough, or in
     /// [`Effects::reads_failed`].
     LinearRead { token: ClientToken },
+    /// Asks the leader for the remaining seconds of a lease. The answer has the form of that to a renewal.
+    TimeToLive { token: ClientToken, id: LeaseId },
     /// All appends up to this number are durable.
     Persisted { upto: ReadyNumber },
     /// The snapshot on which the next incremental one would be based can't be read. The node starts a full snapshot as soon as

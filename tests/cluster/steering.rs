@@ -100,12 +100,11 @@ fn the_go_client_gets_back_what_has_had_no_effect() {
     wait_until_moving(&cluster, true);
     assert_eq!([watch, renewals, read].map(|call| call.status().to_string()), [REPEAT; 3]);
 
-    let calls: [&dyn Fn() -> GrpcCall; 6] = [
+    let calls: [&dyn Fn() -> GrpcCall; 5] = [
         &|| client.start(Method::Put, GO, &put_request("returned", ""), true),
         &|| client.start(Method::Range, &[GO[0], ("grpc-timeout", "60S")], &range_request("key", ""), true),
         &|| client.start(Method::Lock, GO, &LockRequest { name: b"returned".to_vec(), lease: 1 }, true),
         &|| client.start(Method::MemberRemove, GO, &MemberRemoveRequest { id: 1 }, true),
-        &|| client.start(Method::LeaseKeepAlive, GO, &LeaseKeepAliveRequest { id: 1 }, false),
         &|| client.watch(GO, watch_request("key", "")),
     ];
     for call in calls {

@@ -77,7 +77,7 @@ impl Node {
         }
 
         // In a trial, the renewals of other members wait like reads.
-        let arrivals = [replica.oldest_in_intake(), self.leases.renewals.oldest(), self.reads.oldest()];
+        let arrivals = [replica.oldest_in_intake(), self.lease_queries.oldest(), self.reads.oldest()];
         let queued = config.duration(arrivals.into_iter().flatten().min().map_or(0, |oldest| tick - oldest));
 
         let meter = &self.handover.meter;

@@ -1,132 +1,77 @@
-//! The leader's work on leases: renewals in memory, and the entries that end leases or record their remaining time.
+//! The leader's work on leases: the entries that end leases or record their remaining time. `renewals.rs` has the rounds in which
+//! members reach the leader.
 //!
 //! Invariants:
 //! 1. Only a leader that has applied all entries of earlier terms renews or ends leases.
-//! 2. Before a renewal in memory, a quorum has confirmed the leader after the client's request. A leader that was paused
-//!    therefore can't renew a lease that its successor is about to end, even if its clocks don't show the pause.
-//! 3. At most one entry with which this leader ends leases or records their remaining time is in the log and not
+//! 2. At most one entry with which this leader ends leases or records their remaining time is in the log and not
 //!    applied.
 
+use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::time::Duration;
 
-use bytes::Bytes;
-use ringd_storage::ids::{AuthRevision, LeaseId, MemberId, Term, UnixNanos};
-use ringd_storage::payload::ProposalId;
-use ringd_storage::payload::command::Command;
+use ringd_storage::ids::{LeaseId, RaftIndex, Term, UnixNanos};
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::By;
+use ringd_storage::payload::{FormatLevel, ProposalId};
 
-use super::QUEUED_MAX;
 use super::shared::Shared;
-use crate::effects::Effects;
+use crate::etcd::request::{self, Request};
 use crate::etcd::trial::Stage;
-use crate::event::ClientToken;
-use crate::outcome::{ProposalOutcome, ProposalResponse};
-use crate::raft::reads::Reads;
-use crate::v3::auth::AccessRequest;
-use crate::v3::{Body, LeaseRenewal, Rejection, Response};
+use crate::raft::entries::Entry;
+use crate::v3::LeaseRenewal;
 
-/// Distinguishes the ReadIndex rounds for lease renewals from those for reads. The numbers of both start with the current time
-/// in nanoseconds, which has this bit from the year 2262 on.
-const RENEWAL_ROUNDS: u64 = 1 << 63;
-
-/// A client's lease renewal that waits until a quorum confirms the leader.
-#[derive(Debug)]
-pub(super) struct WaitingRenewal {
-    pub(super) token: ClientToken,
-    id: LeaseId,
-    /// The user and the auth revision, if auth is enabled.
-    by: Option<(Box<str>, AuthRevision)>,
-}
-
-impl WaitingRenewal {
-    fn by(&self) -> Option<By<'_>> {
-        self.by.as_ref().map(|(user, revision)| By { user, revision: *revision })
-    }
-
-    pub(super) fn command(&self) -> Command<'_> {
-        let write = Write::LeaseRenew { id: self.id };
-        match self.by() {
-            Some(by) => Command::V3By { by, write },
-            None => Command::V3(write),
-        }
-    }
-}
-
+#[derive(Default)]
 pub(super) struct Leases {
     /// The term in which this node manages the leases as the leader.
     term: Option<Term>,
-    pub(super) renewals: Reads<WaitingRenewal>,
-    /// The last entry of the decision in progress (invariant 3), until its application begins.
+    /// The leases that entries of this term grant or revoke, each with the last of these entries. See [`Self::note_unapplied`].
+    unapplied: BTreeMap<LeaseId, RaftIndex>,
+    /// The last entry that was searched for such leases.
+    searched: RaftIndex,
+    /// The last entry of the decision in progress (invariant 2), until its application begins.
     awaited: Option<ProposalId>,
     /// Whether that has begun, and the key space doesn't know about the end of the decision yet.
     is_ending: bool,
 }
 
 impl Leases {
-    pub(super) fn new(own: MemberId, now: UnixNanos) -> Self {
-        let renewals = Reads::new(own, UnixNanos::new(now.get() | RENEWAL_ROUNDS));
-        Self { term: None, renewals, awaited: None, is_ending: false }
-    }
-
-    /// Renews a lease in memory if `is_confirmed` tells that invariant 2 holds.
+    /// Renews a lease in memory if `is_confirmed` tells that a quorum has confirmed this leader since the request.
     pub(super) fn renew(&mut self, shared: &mut Shared, id: LeaseId, is_confirmed: bool) -> LeaseRenewal {
         self.update_term(shared);
         if is_confirmed { shared.machine.mvcc.renew_lease(id) } else { LeaseRenewal::Propose }
     }
 
-    /// Queues a proposed renewal if it needs no entry, only the confirmation of this leader by a quorum. Returns false for
-    /// other commands and renewals.
-    pub(super) fn takes_renewal(&mut self, shared: &mut Shared, token: ClientToken, command: &Command<'_>) -> bool {
-        let (id, by) = match command {
-            Command::V3(Write::LeaseRenew { id }) => (*id, None),
-            Command::V3By { by, write: Write::LeaseRenew { id } } => (*id, Some((by.user.into(), by.revision))),
-            _ => return false,
-        };
+    /// Finds the leases that committed entries may be about to change. Renewals of the other leases don't wait for these entries,
+    /// which take long if the disk hangs, or if one of them deletes many keys.
+    pub(super) fn note_unapplied(&mut self, shared: &mut Shared) {
         self.update_term(shared);
-        let takes =
-            self.term.is_some() && self.renewals.waiting() < QUEUED_MAX && !shared.machine.mvcc.renewal_needs_entry(id);
-        if takes {
-            shared.machine.proposals.next_is_from(Bytes::new());
-            self.renewals.push(WaitingRenewal { token, id, by }, shared.tick);
+        let (replica, applied) = (&shared.replica, shared.machine.applied);
+        self.unapplied.retain(|_, index| *index > applied);
+
+        self.searched = self.searched.max(applied);
+        if self.searched < replica.committed() {
+            for entry in replica.entries_after(self.searched) {
+                self.searched = RaftIndex::new(entry.index);
+                self.unapplied.extend(granted_or_revoked(&entry).map(|id| (id, self.searched)));
+            }
         }
-        takes
     }
 
-    /// Renews the leases whose requests came before the last confirmation of this leader. Returns the renewals that have to be
-    /// proposed, because the lease has changed since the request, or this node is no longer the leader.
-    pub(super) fn renew_confirmed(&mut self, shared: &mut Shared, effects: &mut Effects) -> Vec<WaitingRenewal> {
-        let mut confirmed = Vec::new();
-        self.renewals.applied(shared.machine.applied, &mut confirmed);
-        if !confirmed.is_empty() {
-            self.update_term(shared);
-        }
-
-        let mvcc = &mut shared.machine.mvcc;
-        confirmed.retain(|renewal| {
-            let write = Write::LeaseRenew { id: renewal.id };
-            let authorized = mvcc.authorize(renewal.by(), AccessRequest::StrictWrite(&write));
-            let result = match authorized.map(|()| mvcc.renew_lease(renewal.id)) {
-                Ok(LeaseRenewal::Renewed { ttl }) => {
-                    Ok(Response { revision: mvcc.revision(), body: Body::LeaseRenew { ttl } })
-                }
-                Ok(LeaseRenewal::NotFound) => Err(Rejection::LeaseNotFound),
-                Ok(LeaseRenewal::Propose) => return true,
-                Err(rejection) => Err(rejection),
-            };
-            effects.answers.push(ProposalResponse { token: renewal.token, outcome: ProposalOutcome::V3(result) });
-            false
-        });
-        confirmed
+    /// Whether a client may know of a change of the lease that isn't applied here. Must follow [`Self::note_unapplied`].
+    pub(super) fn may_be_outdated(&self, shared: &Shared, id: LeaseId) -> bool {
+        // The search finds no entries that are only in the WAL.
+        self.searched < shared.replica.committed() || self.unapplied.contains_key(&id)
     }
 
     /// Informs the key space when this node starts or ceases to manage the leases.
     fn update_term(&mut self, shared: &mut Shared) {
+        shared.machine.mvcc.open_short_leases(shared.machine.format_level >= FormatLevel::LEVEL_8);
+
         let term = (shared.replica.is_leader() && shared.has_applied_in_term()).then(|| shared.replica.term());
         if self.term != term {
-            self.term = term;
-            self.awaited = None;
+            *self = Self { term, is_ending: self.is_ending, ..Self::default() };
             shared.machine.mvcc.lead_leases(term);
         }
     }
@@ -203,4 +148,17 @@ impl Leases {
         self.awaited = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
         shared.propose_at(command, at);
     }
+}
+
+fn granted_or_revoked(entry: &Entry) -> Option<LeaseId> {
+    let write = match Proposal::decode(&entry.data).ok()?.command {
+        Command::V3(write) | Command::V3By { write, .. } => write,
+        Command::Etcd(data) => match request::decode(data).ok()?.1 {
+            Request::LeaseGrant { id, .. } => return Some(id),
+            Request::Write(write) => write,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    if let Write::LeaseGrant { id, .. } | Write::LeaseRevoke { id } = write { Some(id) } else { None }
 }

@@ -11,6 +11,7 @@
 //! | `availability`, `health` | when a member moves its clients, and how much later leases expire under a slow leader |
 //! | `start`, `log_reads` | when the member serves clients, and which entries are read from the WAL |
 //! | `values`, `comparison` | what happens if an entry needs a lost value, or if the state differs from the majority |
+//! | `leases`, `renewals`, `expiry` | when leases and TTLs end, and which renewals need no entry |
 //! | `erasure` | when the key history is erased |
 //! | `trial`, `etcd_check`, `takeover` | handovers to etcd, the evidence for a checkpoint, and the end of the trial |
 //!
@@ -63,6 +64,7 @@ mod leases;
 #[doc(hidden)]
 pub mod log_reads;
 mod memory;
+mod renewals;
 mod requests;
 mod shared;
 mod snapshots;
@@ -88,6 +90,7 @@ use expiry::Expiry;
 use handshakes::Handshakes;
 use leases::Leases;
 use memory::Memory;
+use renewals::WaitingQuery;
 use shared::Shared;
 pub use snapshots::SnapshotPolicy;
 use snapshots::{SnapshotKind, Snapshots};
@@ -140,6 +143,7 @@ pub struct Node {
     handshakes: Handshakes,
     announcements: Announcements,
     reads: Reads,
+    lease_queries: Reads<WaitingQuery>,
     /// The leader and the term that have got the ReadIndex rounds in progress. `None` if a connection to that leader was replaced.
     asked_leader: Option<(MemberId, Term)>,
     reconfig: Reconfig,
@@ -196,13 +200,14 @@ impl Node {
             handshakes: Handshakes::default(),
             announcements: Announcements::default(),
             reads: Reads::new(id, now),
+            lease_queries: Reads::new(id, now),
             asked_leader: None,
             reconfig: Reconfig::default(),
             removal: OwnRemoval::default(),
             handover,
             availability: Availability::default(),
             expiry: Expiry::new(),
-            leases: Leases::new(id, now),
+            leases: Leases::default(),
             snapshots,
             installer: Installer::new(store_options),
             values: Values::default(),
@@ -240,6 +245,7 @@ impl Node {
             Input::Uptime(uptime) => shared.machine.proposals.set_uptime(uptime),
             Input::Members { token, change } => self.change_members(token, change),
             Input::LinearRead { token } => self.reads.push(token, shared.tick),
+            Input::TimeToLive { token, id } => self.ask_time_to_live(token, id),
 
             Input::Campaign => shared.replica.campaign(),
             Input::TransferLeadership => self.handover.stop(shared.tick),
@@ -249,9 +255,9 @@ impl Node {
                 }
             }
 
-            Input::Peer(message) => {
-                if self.trial.accepts(shared, &mut self.start, &message) {
-                    shared.replica.step(message);
+            Input::Peer(mut message) => {
+                if self.trial.accepts(shared, &mut self.start, &message) && self.answer_lease_queries(&mut message) {
+                    self.shared.replica.step(message);
                 }
             }
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
@@ -423,7 +429,7 @@ impl Node {
                 self.flush_proposals(effects);
             }
             self.advance_reconfig(effects);
-            self.start_read_rounds();
+            self.start_read_rounds(effects);
 
             if let Err(message) = self.process_ready(&mut apply_budget, effects) {
                 let is_removed = self.shared.machine.members.is_removed(self.shared.config.id);
@@ -434,9 +440,6 @@ impl Node {
             self.expiry.continue_after_entry(&mut self.shared, self.trial.stage());
             if self.leases.end_decision(&mut self.shared) {
                 self.propose_lease_changes();
-            }
-            for renewal in self.leases.renew_confirmed(&mut self.shared, effects) {
-                self.propose(renewal.token, renewal.command());
             }
             self.start.update_vote_guard(&mut self.shared, self.trial.has_etcd_peer(), effects);
             let has_checked = self.advance_checks();
@@ -512,7 +515,7 @@ impl Node {
         }
         for (context, index) in processed? {
             self.reads.confirmed(&context, index);
-            self.leases.renewals.confirmed(&context, index);
+            self.lease_queries_confirmed(&context, effects);
         }
         Ok(())
     }

@@ -26,12 +26,17 @@ impl Node {
     }
 
     /// Proposes a client's command, or rejects it.
-    pub(super) fn propose(&mut self, token: ClientToken, mut command: Command<'_>) {
+    pub(super) fn propose(&mut self, token: ClientToken, command: Command<'_>) {
+        if !self.takes_renewal(token, &command) {
+            self.propose_entry(token, command);
+        }
+    }
+
+    /// Like [`Self::propose`], for a command that needs an entry.
+    pub(super) fn propose_entry(&mut self, token: ClientToken, mut command: Command<'_>) {
         let (shared, is_in_trial) = (&mut self.shared, self.trial.stage().is_trial());
         let rejection = if !is_in_trial {
             shared.format_rejection(command.format_level())
-        } else if self.leases.takes_renewal(shared, token, &command) {
-            return;
         } else if let Command::Auth(change) = &command
             && self.trial.stage() == Stage::Trial
             && shared.machine.proposals.etcd_version().is_some_and(has_v2)
@@ -42,9 +47,6 @@ impl Node {
         };
         if let Some(failure) = rejection.or_else(|| self.values.rejection(shared, &self.start, &command)) {
             return self.reject(token, failure);
-        }
-        if self.leases.takes_renewal(shared, token, &command) {
-            return;
         }
 
         let queue = &shared.machine.proposals;
@@ -201,20 +203,17 @@ impl Node {
     }
 
     /// Starts ReadIndex rounds for waiting lease renewals and reads.
-    pub(super) fn start_read_rounds(&mut self) {
+    pub(super) fn start_read_rounds(&mut self, effects: &mut Effects) {
         let leader = Some((self.leader(), self.term()));
         if std::mem::replace(&mut self.asked_leader, leader) != leader {
             self.reads.cancel_round();
-            self.leases.renewals.cancel_round();
-        }
-        if !self.may_read() {
-            return;
+            self.lease_queries.cancel_round();
         }
 
-        if let Some(context) = self.leases.renewals.begin_round(self.shared.tick) {
-            self.shared.replica.read_index(context);
-        }
-        if let Some(context) = self.reads.begin_round(self.shared.tick) {
+        self.send_lease_queries(effects);
+        if self.may_read()
+            && let Some(context) = self.reads.begin_round(self.shared.tick)
+        {
             if self.is_current_alone() || mutation::is_on(Mutation::ReadWithoutRound) {
                 self.reads.confirmed(&context, self.shared.machine.applied);
             } else {
@@ -231,23 +230,22 @@ impl Node {
 
     /// Whether requests wait that raft can take now.
     pub(super) fn has_requests_for_raft(&self) -> bool {
-        if self.shared.replica.has_replies() {
+        if self.shared.replica.has_replies() || self.lease_queries.wait_for_a_round() && self.may_query() {
             return true;
         }
         if self.shared.machine.proposals.has_new() {
             return self.shared.may_propose();
         }
-        let has_reads = self.leases.renewals.wait_for_a_round() || self.reads.wait_for_a_round();
-        has_reads && self.may_read() || self.reconfig.is_ready(&self.shared.replica)
+        self.reads.wait_for_a_round() && self.may_read() || self.reconfig.is_ready(&self.shared.replica)
     }
 
     /// Fails writes and membership changes that have waited for too long.
     pub(super) fn expire_writes(&mut self) {
-        let (mut late, mut late_renewals) = (Vec::new(), Vec::new());
+        let (mut late, mut late_queries) = (Vec::new(), Vec::new());
         if let Some(oldest) = self.oldest_request_tick() {
             self.shared.machine.proposals.expire(oldest, &mut late);
             self.reconfig.expire_changes(oldest, &mut self.early_effects.answers);
-            self.leases.renewals.expire(oldest, &mut late_renewals);
+            self.lease_queries.expire(oldest, &mut late_queries);
 
             // A leader waits for its decisions about leases without a timeout.
             if !self.is_leader() {
@@ -256,7 +254,7 @@ impl Node {
         }
         self.trial.expire_dropped_writes(&mut self.shared, &mut late);
 
-        for token in late_renewals.into_iter().map(|renewal| renewal.token).chain(late) {
+        for token in late_queries.into_iter().map(|query| query.token).chain(late) {
             self.fail(token, ProposalFailure::Timeout);
         }
     }

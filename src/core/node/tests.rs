@@ -32,6 +32,7 @@ mod admission;
 mod failover;
 mod history_id;
 mod leadership;
+mod leases;
 mod members;
 mod messages;
 mod slowness;

@@ -16,6 +16,10 @@ use crate::event::ClientToken;
 
 /// Number of ticks after which a round without a response is repeated.
 const RETRY_TICKS: u64 = 5;
+/// The length of the member's ID and the number of an attempt, with which each context begins.
+pub(crate) const ROUND_ID_BYTES: usize = 16;
+/// Maximum number of queries about leases that follow (`node/renewals.rs`). The leader answers them in a few milliseconds.
+pub(crate) const ROUND_QUERIES_MAX: usize = 4096;
 
 #[derive(Debug)]
 struct Round<T> {
@@ -26,7 +30,7 @@ struct Round<T> {
     reads: Vec<(T, u64)>,
 }
 
-/// The waiting reads of a node, or its waiting lease renewals, which also need a confirmed leader.
+/// The waiting reads of a node, or its waiting queries about leases, which also need a confirmed leader.
 #[derive(Debug)]
 pub struct Reads<T = ClientToken> {
     /// Part of each round's context, by which the leader distinguishes the rounds of all members.
@@ -72,12 +76,18 @@ impl<T> Reads<T> {
 
     /// Starts or repeats a round if one is due, and returns its context.
     pub fn begin_round(&mut self, tick: u64) -> Option<Vec<u8>> {
+        self.begin_round_of(usize::MAX, tick)
+    }
+
+    /// Like [`Self::begin_round`], for at most `limit` reads.
+    pub(crate) fn begin_round_of(&mut self, limit: usize, tick: u64) -> Option<Vec<u8>> {
         match &mut self.round {
             Some(round) if tick.saturating_sub(round.started_at) < RETRY_TICKS => return None,
             Some(round) => round.started_at = tick,
             None if self.waiting.is_empty() => return None,
             None => {
-                let reads = std::mem::take(&mut self.waiting);
+                let later = self.waiting.split_off(limit.min(self.waiting.len()));
+                let reads = std::mem::replace(&mut self.waiting, later);
                 self.round = Some(Round { first_id: self.next_id + 1, started_at: tick, reads });
             }
         }
@@ -95,13 +105,26 @@ impl<T> Reads<T> {
 
     /// Reports that a round is complete. Its reads are ready when `index` is applied.
     pub fn confirmed(&mut self, context: &[u8], index: RaftIndex) {
-        let Some((member, id)) = context.split_first_chunk::<8>() else { return };
-        let Ok(id) = <[u8; 8]>::try_from(id).map(u64::from_le_bytes) else { return };
-        let is_own = u64::from_le_bytes(*member) == self.member.get();
-        if is_own && self.round.as_ref().is_some_and(|round| (round.first_id..=self.next_id).contains(&id)) {
-            let round = self.round.take().expect("the round was checked above");
+        if let Some(round) = self.end_round(context) {
             self.confirmed.push_back((index, round.reads));
         }
+    }
+
+    /// The reads of the round in progress, oldest first.
+    pub(crate) fn in_round(&self) -> impl Iterator<Item = &T> {
+        self.round.iter().flat_map(|round| &round.reads).map(|(read, _)| read)
+    }
+
+    /// Like [`Self::confirmed`], for reads that wait for no entry. Returns them if the context is that of their round.
+    pub(crate) fn take_round(&mut self, context: &[u8]) -> Vec<T> {
+        self.end_round(context).into_iter().flat_map(|round| round.reads).map(|(read, _)| read).collect()
+    }
+
+    fn end_round(&mut self, context: &[u8]) -> Option<Round<T>> {
+        let (member, id) = context.split_first_chunk::<8>()?;
+        let id = u64::from_le_bytes(id.try_into().ok()?);
+        let is_own = u64::from_le_bytes(*member) == self.member.get();
+        self.round.take_if(|round| is_own && (round.first_id..=self.next_id).contains(&id))
     }
 
     /// Reports that `index` is applied. Moves the reads that are ready now to `ready`.

@@ -5,12 +5,13 @@
 //! the deadline minus the time of the same entry. Other deadlines in the log and in snapshots, except for zero, are for
 //! members that run older versions of ringd, and for people who read the log. Only the leader acts on its measurements:
 //!
-//! - Once an entry has marked a lease as open (`LeaseRenew`), the leader renews the lease in memory, without further entries. A
-//!   new leader therefore gives every open lease its full TTL again.
-//! - If an open lease with a TTL of at least a minute isn't renewed for half of its TTL, an entry closes the lease and records
-//!   the remaining time (`LeaseCheckpoint`), so that an election doesn't extend it.
-//! - A lease that isn't renewed in time ends in two steps, because the log may already contain renewals that came through other
-//!   members. A checkpoint sets the deadline to zero. `LeaseExpire` then ends the lease only if the deadline is still zero,
+//! - The leader renews an *open* lease in memory, without an entry. A new leader therefore gives every open lease its full TTL
+//!   again. From format level 8 on, leases with a TTL below [`SHORT_TTL_MAX`] are always open. An entry opens any other lease
+//!   (`LeaseRenew`), so that elections don't extend a long lease that nobody renews.
+//! - If an open lease with a TTL from [`CHECKPOINT_TTL_MIN`] on isn't renewed for half of its TTL, an entry closes the lease and
+//!   records the remaining time (`LeaseCheckpoint`).
+//! - A lease that isn't renewed in time ends in two steps, because the log may already contain an entry that renews
+//!   it. A checkpoint sets the deadline to zero. `LeaseExpire` then ends the lease only if the deadline is still zero,
 //!   which any renewal in between has changed.
 //! - A lease from a snapshot for a migration is held ([`is_held`]): its TTL starts with its first renewal, with the first change
 //!   of any key, or after [`HOLD_MAX`]. If it ended before `ringctl migrate` runs, the cluster would differ from its source.
@@ -36,8 +37,11 @@ use crate::step::Step;
 
 /// The longest TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX: u64 = 9_000_000_000;
-/// Leases with a shorter TTL in seconds get no checkpoint before they end, because an election extends them only a little.
-const CHECKPOINT_TTL_MIN: u64 = 60;
+/// A lease with a shorter TTL in seconds could end while its first renewal waits for a disk, and an election extends it only a little.
+const SHORT_TTL_MAX: u64 = 60;
+/// Leases with a shorter TTL in seconds get no checkpoint before they end. So renewals need no entries unless they are more than
+/// five minutes apart, which is the period of etcd's checkpoints.
+const CHECKPOINT_TTL_MIN: u64 = 600;
 /// Maximum number of leases that [`Leases::due`] checks at once. Clients keep most of them alive, so only their next
 /// check changes.
 const CHECKED_MAX: usize = 10_000;
@@ -95,7 +99,7 @@ pub(super) struct Leases {
     keys: LeasedKeys,
     /// The time of the next check for each lease.
     schedule: BTreeSet<(Duration, LeaseId)>,
-    /// Monotonic time since this value was created, as of the last tick.
+    /// The monotonic time with a leader since this value was created, as of the last tick.
     clock: Duration,
     /// The maximum that one tick adds to `clock`.
     tick_max: Duration,
@@ -105,6 +109,7 @@ pub(super) struct Leases {
     held_until: Duration,
     /// If this member leads: the value of `clock` when it began to lead.
     leads_since: Option<Duration>,
+    are_short_open: bool,
     is_trial: bool,
     /// The value of `clock` at the end of the trial.
     taken_over_at: Duration,
@@ -252,8 +257,14 @@ impl Leases {
     }
 
     /// Whether the leader may renew a lease in memory.
-    const fn is_open(&self, lease: &LeaseState) -> bool {
-        lease.written.is_open || self.is_trial
+    fn is_open(&self, lease: &LeaseState) -> bool {
+        let is_short = lease.written.ttl < SHORT_TTL_MAX && !is_held(&lease.written);
+        lease.written.is_open || self.is_trial || is_short && self.are_short_open
+    }
+
+    /// See [`super::Mvcc::is_lease_measured_elsewhere`].
+    pub(super) fn is_measured_elsewhere(&self, id: LeaseId) -> bool {
+        self.leads_since.is_none() && self.all.get(&id).is_some_and(|lease| self.is_open(lease))
     }
 
     /// Whether the remaining time of a lease is recorded if the lease isn't renewed for half of its TTL.
@@ -262,7 +273,7 @@ impl Leases {
     }
 
     /// Whether only an entry can renew a lease.
-    pub(super) fn renewal_needs_entry(&self, id: LeaseId) -> bool {
+    fn renewal_needs_entry(&self, id: LeaseId) -> bool {
         self.all.get(&id).is_some_and(|lease| !self.is_open(lease) || self.pending.contains(&id))
     }
 
@@ -310,7 +321,7 @@ impl Leases {
         let lease = self.all.get(&id)?;
         let ttl = lease.written.ttl;
         let mut left = self.end_of(lease).saturating_sub(self.clock);
-        if self.is_open(lease) && self.leads_since.is_none() {
+        if self.is_measured_elsewhere(id) {
             // The leader may have renewed the lease in memory.
             left = left.max(full_ttl(&lease.written) / 2);
         }
@@ -378,6 +389,11 @@ impl Leases {
         self.pending.clear();
     }
 
+    /// See [`super::Mvcc::open_short_leases`].
+    pub(super) const fn open_short(&mut self, are_open: bool) {
+        self.are_short_open = are_open;
+    }
+
     /// See [`super::Mvcc::set_trial`].
     pub(super) const fn set_trial(&mut self, is_trial: bool) {
         if std::mem::replace(&mut self.is_trial, is_trial) && !is_trial {
@@ -390,9 +406,9 @@ impl Leases {
         self.pending.clear();
     }
 
-    /// Takes over `tick_max` from the leases of a replaced key space.
+    /// Takes over the settings from the leases of a replaced key space.
     pub(super) const fn take_over(&mut self, old: &Self) {
-        self.tick_max = old.tick_max;
+        (self.tick_max, self.are_short_open) = (old.tick_max, old.are_short_open);
     }
 
     /// Frees a part of the leases of a replaced key space.

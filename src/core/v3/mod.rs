@@ -417,9 +417,15 @@ impl Mvcc {
         self.leases.renew(id)
     }
 
-    /// Whether only an entry can renew a lease.
-    pub(crate) fn renewal_needs_entry(&self, id: LeaseId) -> bool {
-        self.leases.renewal_needs_entry(id)
+    /// Reports whether all members regard leases with a short TTL as open.
+    pub(crate) const fn open_short_leases(&mut self, are_open: bool) {
+        self.leases.open_short(are_open);
+    }
+
+    /// Whether the lease exists, and only another member knows its remaining time.
+    #[doc(hidden)]
+    pub fn is_lease_measured_elsewhere(&self, id: LeaseId) -> bool {
+        self.leases.is_measured_elsewhere(id)
     }
 
     /// A lease and its remaining time. Only the leader knows the remaining time of a lease that it renews in memory.

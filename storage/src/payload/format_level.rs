@@ -37,7 +37,7 @@ impl FormatLevel {
     /// Adds terms and numbers to the proposals between members, which can therefore be repeated.
     #[doc(hidden)]
     pub const LEVEL_7: Self = Self(7);
-    /// Adds the history ID.
+    /// Adds the history ID, and renewals of leases that followers pass to the leader without an entry.
     #[doc(hidden)]
     pub const LEVEL_8: Self = Self(8);
     /// The highest level that this version can read.

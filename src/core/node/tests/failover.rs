@@ -39,7 +39,7 @@ impl TestCluster {
     }
 
     /// Lets both followers notice the crash of node 0 at the same time.
-    fn crash_leader(&mut self) {
+    pub(super) fn crash_leader(&mut self) {
         self.isolated.push(0);
         self.run();
         self.input(1, LEADER_GONE);

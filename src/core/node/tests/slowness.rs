@@ -6,7 +6,7 @@ use crate::raft::delays::Cause;
 use crate::raft::delays::report::Report;
 
 /// Lets ticks pass in which the members exchange probes. A round trip takes the sum of both members' `link_ms`.
-fn probe(cluster: &mut TestCluster, link_ms: [u64; 3], ticks: usize) {
+pub(super) fn probe(cluster: &mut TestCluster, link_ms: [u64; 3], ticks: usize) {
     for _ in 0..ticks {
         for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
             let (member, round_trip) =

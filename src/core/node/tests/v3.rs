@@ -185,11 +185,11 @@ fn a_snapshot_restores_the_v3_key_space() {
 }
 
 #[test]
-fn leases_survive_a_change_of_the_leader_and_end_without_renewals() {
+fn long_leases_survive_a_change_of_the_leader_and_end_without_renewals() {
     let mut cluster = TestCluster::with_leader(3);
     let (kept, lost) = (LeaseId::new(1), LeaseId::new(2));
     for id in [kept, lost] {
-        write(&mut cluster, 0, 0, Write::LeaseGrant { id, ttl: 5 }).unwrap();
+        write(&mut cluster, 0, 0, Write::LeaseGrant { id, ttl: 60 }).unwrap();
         put(&mut cluster, 0, 1, &format!("k{}", id.get()), id.get()).unwrap();
     }
     write(&mut cluster, 1, 2, Write::LeaseRenew { id: kept }).unwrap();
@@ -199,7 +199,7 @@ fn leases_survive_a_change_of_the_leader_and_end_without_renewals() {
         let renewed = write(&mut cluster, 0, 2, Write::LeaseRenew { id: kept }).unwrap();
         assert_eq!(
             (renewed.body, cluster.nodes[0].applied()),
-            (Body::LeaseRenew { ttl: 5 }, applied),
+            (Body::LeaseRenew { ttl: 60 }, applied),
             "without an entry"
         );
     }
@@ -216,7 +216,7 @@ fn leases_survive_a_change_of_the_leader_and_end_without_renewals() {
         cluster.tick(1);
     }
     let lasted = cluster.now.nanos_since(renewed_at) / MILLI;
-    assert!((5000..9000).contains(&lasted), "the lease lasted {lasted} ms after the last renewal");
+    assert!((60_000..64_000).contains(&lasted), "the lease lasted {lasted} ms after the last renewal");
 }
 
 /// Pauses the leader of three members until `ticks` after the election of another leader, and then requests the renewal of a

@@ -17,9 +17,10 @@ use crate::etcd::wrap::is_for_etcd;
 use crate::raft::entries::{ConfChangeEntry, Entry, EntryType};
 use crate::raft::message::{INDEX_MAX, MessageRejection, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
 use crate::raft::numbering::{Reply, Stamp};
+use crate::raft::reads::ROUND_QUERIES_MAX;
 
-/// Maximum size of the context of a ReadIndex round, which contains the ID of a member and the number of the round.
-const READ_CONTEXT_BYTES_MAX: usize = 64;
+/// Maximum size of the context of a ReadIndex round, which may have queries about leases, or their answers.
+const READ_CONTEXT_BYTES_MAX: usize = 64 + 12 * ROUND_QUERIES_MAX;
 
 impl Replica {
     /// Whether a message can be passed to raft-rs. Also changes fields that could be harmful although the sender works correctly.

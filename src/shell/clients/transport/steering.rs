@@ -106,11 +106,12 @@ impl Steering {
             (None, Some(state)) => {
                 leave(&mut session.calls, out);
                 return_reads(session, out);
-                end_streams(&mut session.calls, |has_pending| !has_pending || state.is_stuck(), out);
+                end_streams(&mut session.calls, |wait| wait.is_none() || state.is_stuck(), out);
             }
-            // Renewals may work without this member's state.
+            // Renewals need only the leader, so they usually work on a stalled member.
             (_, Some(state)) if is_check_due => {
-                end_streams(&mut session.calls, |has_pending| has_pending && state.is_stuck(), out);
+                let patience = if state.is_lagging() { SILENCE } else { Duration::ZERO };
+                end_streams(&mut session.calls, |wait| wait >= Some(patience) && state.is_stuck(), out);
             }
             _ => {}
         }
@@ -190,13 +191,13 @@ fn return_reads(session: &mut Session, out: &mut Vec<u8>) {
     }
 }
 
-/// Ends the streams that their client resumes. `ends_renewals` is told whether a stream has renewals without a response.
+/// Ends the streams that their client resumes. `ends_renewals` gets the time for which a stream has waited for a renewal.
 #[cold]
-fn end_streams(calls: &mut Calls, ends_renewals: impl Fn(bool) -> bool, out: &mut Vec<u8>) {
+fn end_streams(calls: &mut Calls, ends_renewals: impl Fn(Option<Duration>) -> bool, out: &mut Vec<u8>) {
     for id in calls.calls_where(is_resumed) {
         let Some(&mut Call { ref state, open: Some((_, begun)), .. }) = calls.get(id) else { continue };
         let ends = match state {
-            State::KeepingAlive(renewals) => ends_renewals(renewals.has_pending()),
+            State::KeepingAlive(renewals) => ends_renewals(renewals.waits_since().map(|since| since.elapsed())),
             _ => has_stayed(calls, begun) && watch::prepare_resumption(calls, id, out),
         };
         if ends {

@@ -12,6 +12,8 @@ use glommio::timer::Timer;
 use ringd_storage::ids::{LeaseId, MemberId};
 use ringd_storage::payload::v3::Write;
 
+use crate::core::event::ClientToken;
+use crate::core::input::Input;
 use crate::core::outcome::{ProposalFailure, ProposalOutcome};
 use crate::core::v3::{Body, Rejection, Response};
 use crate::shell::clients::CallId;
@@ -55,21 +57,39 @@ pub fn must_ask(front: &Frontend) -> bool {
 /// Renews a lease at the leader after `pause`. The call gets the result like that of a write.
 pub fn renew(calls: &mut Calls, id: CallId, lease: LeaseId, pause: Duration) {
     let login = calls.get(id).and_then(|call| call.login.clone());
-    let token = calls.expect_result(id, WritePurpose::Renewal(lease));
-    let (front, conn) = (calls.front, Rc::downgrade(&calls.conn));
+    let (token, front) = (calls.expect_result(id, WritePurpose::Renewal(lease)), calls.front);
+    spawn_query(calls, token, (LeaseQuery::Renew, lease), pause, move || {
+        let command = in_name_of(login.as_deref(), Write::LeaseRenew { id: lease });
+        front.member.propose(token, command, Bytes::new(), clock::now());
+    });
+}
 
+/// Asks the leader for the remaining time of a lease. A long call gets the result like that of [`Input::TimeToLive`].
+pub fn time_to_live(calls: &mut Calls, id: CallId, lease: LeaseId) {
+    let (token, front) = (calls.expect_result(id, WritePurpose::Long), calls.front);
+    spawn_query(calls, token, (LeaseQuery::TimeToLive, lease), Duration::ZERO, move || {
+        front.member.input(Input::TimeToLive { token, id: lease });
+    });
+}
+
+/// Calls `ask_node` instead of the leader if this member has become the leader, or if the trial has ended.
+fn spawn_query(
+    calls: &Calls,
+    token: ClientToken,
+    (query, lease): (LeaseQuery, LeaseId),
+    pause: Duration,
+    ask_node: impl FnOnce() + 'static,
+) {
+    let (front, conn) = (calls.front, Rc::downgrade(&calls.conn));
     glommio::spawn_local(async move {
         Timer::new(pause).await;
-        let outcome = match ask(front, LeaseQuery::Renew, lease).await {
+        let outcome = match ask(front, query, lease).await {
             Ok(Some(LeaseAnswer::Remaining(ttl))) => {
                 let revision = front.member.node.borrow().mvcc().revision();
                 ProposalOutcome::V3(Ok(Response { revision, body: Body::LeaseRenew { ttl } }))
             }
             Ok(Some(LeaseAnswer::NotFound)) => ProposalOutcome::V3(Err(Rejection::LeaseNotFound)),
-            Ok(None) => {
-                let command = in_name_of(login.as_deref(), Write::LeaseRenew { id: lease });
-                return front.member.propose(token, command, Bytes::new(), clock::now());
-            }
+            Ok(None) => return ask_node(),
             Err(_) => ProposalOutcome::Failed(ProposalFailure::Timeout),
         };
         if let Some(conn) = conn.upgrade() {
@@ -83,7 +103,7 @@ pub fn renew(calls: &mut Calls, id: CallId, lease: LeaseId, pause: Duration) {
 ///
 /// # Errors
 /// No leader has answered in time, or too many requests are in progress.
-pub async fn ask(front: &Frontend, query: LeaseQuery, lease: LeaseId) -> io::Result<Option<LeaseAnswer>> {
+async fn ask(front: &Frontend, query: LeaseQuery, lease: LeaseId) -> io::Result<Option<LeaseAnswer>> {
     let connections = &front.leader_connections;
     let counted = Rc::downgrade(&connections.requests);
     if counted.weak_count() > REQUESTS_MAX {

@@ -1,5 +1,6 @@
 //! The Lease service. A lease can be renewed through any member.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringd_storage::ids::LeaseId;
@@ -18,10 +19,13 @@ use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::service::{etcd, permissions};
+use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
+use crate::shell::memory::requests::{RequestAccount, RequestMemory};
+use crate::shell::memory::reservation::NoRoom;
 
-/// Maximum number of renewals without a result on a stream.
-const RENEWALS_MAX: usize = 1000;
+/// The memory of a renewal without a result, in the connection and in the node.
+const RENEWAL_BYTES: usize = 384;
 
 /// A random ID for a new lease.
 pub fn new_lease_id() -> Result<LeaseId, Status> {
@@ -47,6 +51,10 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
 pub struct Renewals {
     /// Number of renewals without a result.
     in_progress: usize,
+    /// Since when there have been such renewals, and no result.
+    waits_since: Option<Instant>,
+    /// Counts these renewals as requests of the connection.
+    memory: Option<RequestMemory>,
     /// Leases that the client may not renew as far as this member knows. They are checked again when its state is
     /// current.
     unconfirmed: Vec<LeaseId>,
@@ -55,8 +63,21 @@ pub struct Renewals {
 }
 
 impl Renewals {
-    pub const fn has_pending(&self) -> bool {
-        self.in_progress > 0
+    pub const fn waits_since(&self) -> Option<Instant> {
+        self.waits_since
+    }
+
+    fn begin_one(&mut self, account: &Rc<RequestAccount>) -> Result<(), NoRoom> {
+        account.try_resize(&mut self.memory, (self.in_progress + 1) * RENEWAL_BYTES)?;
+        self.in_progress += 1;
+        self.waits_since.get_or_insert_with(clock::monotonic);
+        Ok(())
+    }
+
+    fn end(&mut self, count: usize) {
+        self.in_progress -= count;
+        self.waits_since = (self.in_progress > 0).then(clock::monotonic);
+        self.memory.iter_mut().for_each(|memory| memory.resize(self.in_progress * RENEWAL_BYTES));
     }
 }
 
@@ -71,11 +92,11 @@ pub fn keep_alive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u
         Err(status) if calls.is_current_alone() => calls.reject(id, &status, out),
         // This member may not know the latest permissions.
         Err(_) => {
+            let account = Rc::clone(&calls.conn.requests);
             let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
-            if renewals.in_progress >= RENEWALS_MAX {
+            if renewals.begin_one(&account).is_err() {
                 return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
-            renewals.in_progress += 1;
             renewals.unconfirmed.push(lease);
             if renewals.unconfirmed.len() == 1 {
                 calls.readers.push(id);
@@ -93,9 +114,9 @@ fn check_renewal(calls: &mut Calls, id: CallId, lease: LeaseId) -> Result<(), St
 /// Processes the renewals that have waited until this member's state was current.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
-    // `renew` adds the renewals that become log entries to `in_progress` again.
+    // `renew` adds the renewals that have to wait to `in_progress` again.
     let unconfirmed = std::mem::take(&mut renewals.unconfirmed);
-    renewals.in_progress -= unconfirmed.len();
+    renewals.end(unconfirmed.len());
     for lease in unconfirmed {
         match check_renewal(calls, id, lease) {
             Ok(()) => renew(calls, id, lease, out),
@@ -112,11 +133,11 @@ fn renew(calls: &mut Calls, id: CallId, lease: LeaseId, out: &mut Vec<u8>) {
         LeaseRenewal::Renewed { ttl } => send_ttl(calls, id, lease, ttl, out),
         LeaseRenewal::NotFound => send_ttl(calls, id, lease, 0, out),
         LeaseRenewal::Propose => {
+            let account = Rc::clone(&calls.conn.requests);
             let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
-            if renewals.in_progress >= RENEWALS_MAX {
+            if renewals.begin_one(&account).is_err() {
                 return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
-            renewals.in_progress += 1;
             if etcd::leases::must_ask(calls.front) {
                 return etcd::leases::renew(calls, id, lease, Duration::ZERO);
             }
@@ -133,7 +154,7 @@ fn send_ttl(calls: &mut Calls, id: CallId, lease: LeaseId, ttl: u64, out: &mut V
     calls.send(id, out, |out| lease::push_keep_alive(out, origin, revision, lease, ttl));
 }
 
-/// Answers a renewal that was a log entry.
+/// Answers a renewal that has waited for the leader or for an entry.
 pub fn renewed(
     calls: &mut Calls,
     id: CallId,
@@ -159,7 +180,7 @@ pub fn renewed(
     };
     send_ttl(calls, id, lease, ttl, out);
     if let Some(State::KeepingAlive(renewals)) = calls.state(id) {
-        renewals.in_progress -= 1;
+        renewals.end(1);
     }
     end_if_complete(calls, id, out);
 }

@@ -1,6 +1,5 @@
 //! `LeaseLeases` and `LeaseTimeToLive`, whose lists are created in parts.
 
-use std::io;
 use std::time::Instant;
 
 use ringd_storage::ids::LeaseId;
@@ -10,18 +9,19 @@ use super::long_response::PART_BYTES;
 use crate::api::v3::lease;
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::Status;
-use crate::core::v3::LeaseView;
+use crate::core::input::Input;
+use crate::core::outcome::ProposalOutcome;
 use crate::core::v3::auth::AccessRequest;
+use crate::core::v3::{Body, LeaseView, Rejection, Response};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::failure::timed_out;
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::clients::call::state::State;
-use crate::shell::clients::call::task::Task;
+use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::service::{etcd, permissions};
 use crate::shell::memory::requests::KeptMessage;
 use crate::shell::memory::responses::ResponseMemory;
-use crate::wire::etcd::lease::{LeaseAnswer, LeaseQuery};
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// `LeaseTimeToLive`.
@@ -35,13 +35,23 @@ pub fn time_to_live(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
         return Ok(Next::AfterRound(None));
     }
 
-    let found = calls.front.member.node.borrow().mvcc().lease(lease);
-    if found.is_some() && etcd::leases::must_ask(calls.front) {
-        let task = Task::spawn(calls, id, etcd::leases::ask(calls.front, LeaseQuery::TimeToLive, lease));
-        calls.begin_long(id, Box::new(AskingLeader { task, lease, wants_keys, begun: calls.front.now.get() }));
-    } else if let Some(list) = send_time_to_live(calls, id, lease, found, wants_keys, out) {
-        calls.begin_long_now(id, list, out);
+    let node = calls.front.member.node.borrow();
+    let (found, is_elsewhere) = (node.mvcc().lease(lease), node.mvcc().is_lease_measured_elsewhere(lease));
+    drop(node);
+    if !is_elsewhere {
+        if let Some(list) = send_time_to_live(calls, id, lease, found, wants_keys, out) {
+            calls.begin_long_now(id, list, out);
+        }
+        return Ok(Next::Served);
     }
+
+    if etcd::leases::must_ask(calls.front) {
+        etcd::leases::time_to_live(calls, id, lease);
+    } else {
+        let token = calls.expect_result(id, WritePurpose::Long);
+        calls.front.member.input(Input::TimeToLive { token, id: lease });
+    }
+    calls.begin_long(id, Box::new(AskingLeader { lease, wants_keys }));
     Ok(Next::Served)
 }
 
@@ -66,18 +76,16 @@ fn send_time_to_live(
     None
 }
 
-/// A call of `LeaseTimeToLive` in a trial, which waits for the remaining time from the leader.
+/// A call of `LeaseTimeToLive` that waits for the remaining time from the leader.
 struct AskingLeader {
-    task: Task<io::Result<Option<LeaseAnswer>>>,
     lease: LeaseId,
     wants_keys: bool,
-    begun: Instant,
 }
 
 impl LongCall for AskingLeader {
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
-            Wakeup::Task => match self.result(calls, id) {
+            Wakeup::Written(outcome, begun) => match self.result(calls, id, &outcome, begun) {
                 Ok(found) => send_time_to_live(calls, id, self.lease, found, self.wants_keys, out)
                     .map_or(Flow::Done, |list| Flow::Yield(list)),
                 Err(status) => Flow::Reject(self, status),
@@ -88,18 +96,24 @@ impl LongCall for AskingLeader {
 }
 
 impl AskingLeader {
-    fn result(&self, calls: &mut Calls, id: CallId) -> Result<Option<LeaseView>, Status> {
+    fn result(
+        &self,
+        calls: &mut Calls,
+        id: CallId,
+        outcome: &ProposalOutcome,
+        begun: Instant,
+    ) -> Result<Option<LeaseView>, Status> {
         if self.wants_keys {
             // The lease may have got further keys.
             permissions::check(calls, id, AccessRequest::LeaseKeys(self.lease))?;
         }
         let found = calls.front.member.node.borrow().mvcc().lease(self.lease);
-        match self.task.take_result() {
-            Ok(Some(LeaseAnswer::Remaining(remaining))) => Ok(found.map(|found| LeaseView { remaining, ..found })),
-            Ok(Some(LeaseAnswer::NotFound)) => Ok(None),
-            // This member has become the leader, or the trial has ended. Both start the TTL again.
-            Ok(None) => Ok(found.map(|found| LeaseView { remaining: found.granted_ttl, ..found })),
-            Err(_) => Err(timed_out(calls.front, self.begun).status()),
+        match *outcome {
+            ProposalOutcome::V3(Ok(Response { body: Body::LeaseRenew { ttl }, .. })) => {
+                Ok(found.map(|found| LeaseView { remaining: ttl, ..found }))
+            }
+            ProposalOutcome::V3(Err(Rejection::LeaseNotFound)) => Ok(None),
+            _ => Err(failure(calls.front, outcome, begun)),
         }
     }
 }
