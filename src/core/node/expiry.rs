@@ -50,8 +50,12 @@ impl Expiry {
         let tick_max = interval * INTERVALS_PER_TICK_MAX;
         let passed = tick_max.min(interval + std::mem::take(&mut self.tick_delay));
 
+        // Nobody can renew a lease without a leader.
+        let for_leases = if shared.replica.has_leader_contact() { passed } else { Duration::ZERO };
+
         // Both key spaces add their second argument to each deadline.
-        shared.machine.mvcc.tick_leases(passed, tick_max + lag);
+        shared.machine.mvcc.tick_leases(for_leases, tick_max + lag);
+        shared.machine.mvcc.tick_readers(passed);
         shared.machine.store.tick(passed, tick_max + lag);
         self.has_ticked = true;
 

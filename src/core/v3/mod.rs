@@ -383,11 +383,15 @@ impl Mvcc {
         Response { revision, body }
     }
 
-    /// Advances the clock of leases, holds and queues by the monotonic time since the last tick, but by `tick_max` at most.
+    /// Advances the clock of leases by the monotonic time since the last tick, but by `tick_max` at most.
     pub(crate) fn tick_leases(&mut self, passed: Duration, tick_max: Duration) {
         self.leases.tick(passed, tick_max, self.revision);
-        self.versions.holds.tick(passed.min(tick_max), self.compacted);
-        self.queues.get_mut().tick(passed.min(tick_max));
+    }
+
+    /// Advances the clock of holds and queues.
+    pub(crate) fn tick_readers(&mut self, passed: Duration) {
+        self.versions.holds.tick(passed, self.compacted);
+        self.queues.get_mut().tick(passed);
     }
 
     /// Reports that this member leads in `term` and has applied all entries of earlier terms, or with `None` that it doesn't

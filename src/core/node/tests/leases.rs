@@ -160,3 +160,18 @@ fn a_follower_asks_the_leader_for_the_remaining_time() {
         assert_eq!(cluster.ttls(1), [(1, Ok(expected))]);
     }
 }
+
+#[test]
+fn time_without_a_leader_counts_for_no_lease() {
+    for ttl in [5, 60] {
+        let mut cluster = TestCluster::with_lease(ttl);
+        cluster.isolated = vec![0, 1, 2];
+        cluster.tick(700);
+
+        cluster.isolated.clear();
+        cluster.tick(ttl as usize * 10 - 25);
+        assert!(cluster.has_lease(1), "TTL {ttl}");
+        cluster.tick(60);
+        assert!(!cluster.has_lease(1), "TTL {ttl}");
+    }
+}

@@ -389,7 +389,10 @@ fn apply_at(store: &mut Mvcc, write: &Write<'_>, now: UnixNanos, term: Term) -> 
 
 /// Advances the monotonic clock of leases and holds.
 pub(super) fn pass(store: &mut Mvcc, seconds: u64) {
-    (0..seconds).for_each(|_| store.tick_leases(Duration::from_secs(1), Duration::from_secs(1)));
+    for _ in 0..seconds {
+        store.tick_leases(Duration::from_secs(1), Duration::from_secs(1));
+        store.tick_readers(Duration::from_secs(1));
+    }
 }
 
 /// The leader's next entry about leases, and the time of the entry. `wall` is the leader's wall clock.

@@ -121,7 +121,7 @@ fn a_queue_is_scanned_only_at_first() {
     }
 
     let minute = Duration::from_secs(60);
-    (0..2).for_each(|_| store.tick_leases(minute, minute));
+    (0..2).for_each(|_| store.tick_readers(minute));
     assert!(store.queues.get_mut().is_empty(), "an idle queue is dropped");
 }
 

@@ -234,11 +234,11 @@ fn a_slow_export_is_cancelled_only_if_writes_need_the_room_of_compacted_versions
 
     assert!(!store.urge_compaction(), "nothing was compacted");
     apply(&mut store, &Write::Compact { revision: 4 }).unwrap();
-    store.tick_leases(HOUR, HOUR);
+    store.tick_readers(HOUR);
     assert!(export.step(&store, &mut Vec::new()).is_ok() && !store.has_compacted());
 
     assert!(store.urge_compaction(), "the write waits");
-    store.tick_leases(HOUR, HOUR);
+    store.tick_readers(HOUR);
     assert!(store.has_compacted() && export.is_cancelled());
     assert_eq!(export.step(&store, &mut Vec::new()), Err(Replaced));
 }
