@@ -80,11 +80,10 @@ impl Node {
         let arrivals = [replica.oldest_in_intake(), self.lease_queries.oldest(), self.reads.oldest()];
         let queued = config.duration(arrivals.into_iter().flatten().min().map_or(0, |oldest| tick - oldest));
 
+        // The clients of a follower that is slower than the quorum are moved to other members.
         let meter = &self.handover.meter;
-        let delays = meter.delays();
-        let round_trips = delays.members.keys().filter_map(|member| delays.round_trip(config.id, *member));
-        let slowest = round_trips.chain(delays.delay(config.id)).max().unwrap_or_default();
-        queued.max(meter.disk_wait()) + slowest.min(meter.timing.request_timeout)
+        let of_quorum = meter.delays().delay(config.id).unwrap_or_default();
+        queued.max(meter.disk_wait()) + of_quorum.min(meter.timing.request_timeout)
     }
 
     fn is_current_voter(&self) -> bool {

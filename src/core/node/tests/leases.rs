@@ -175,3 +175,13 @@ fn time_without_a_leader_counts_for_no_lease() {
         assert!(!cluster.has_lease(1), "TTL {ttl}");
     }
 }
+
+#[test]
+fn a_slow_follower_delays_no_expiry() {
+    let mut cluster = TestCluster::with_lease(3);
+    slowness::probe(&mut cluster, [1, 1, 7000], 30);
+    assert!(cluster.has_lease(0));
+
+    slowness::probe(&mut cluster, [1, 1, 7000], 5);
+    assert!(!cluster.has_lease(0));
+}
