@@ -89,7 +89,7 @@ struct LeaseState {
     written: LeaseRecord,
     /// The end by [`Leases::clock`]. Followers don't know the renewals that the leader makes in memory.
     end: Duration,
-    /// The time of the next check, which is also the position in [`Leases::schedule`].
+    /// The next check by [`Leases::settled`], which is also the position in [`Leases::schedule`].
     check_at: Duration,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct Leases {
     schedule: BTreeSet<(Duration, LeaseId)>,
     /// The monotonic time with a leader since this value was created, as of the last tick.
     clock: Duration,
-    /// The maximum that one tick adds to `clock`.
+    /// The maximum that one tick adds to `clock`, plus the time that a renewal currently needs to arrive.
     tick_max: Duration,
     /// The revision of the key space at the first tick.
     first_revision: Option<Revision>,
@@ -299,9 +299,14 @@ impl Leases {
         lease.end.max(restart.max(self.taken_over_at) + full_ttl(&lease.written))
     }
 
-    /// The time at which the leader may end a lease. Includes one tick, because `clock` may be behind when a lease starts.
+    /// The value of [`Self::settled`] at which the leader may end a lease.
     fn over_at(&self, lease: &LeaseState) -> Duration {
-        self.end_of(lease) + self.tick_max + full_ttl(&lease.written) / CLOCK_RATE_DIVISOR
+        self.end_of(lease) + full_ttl(&lease.written) / CLOCK_RATE_DIVISOR
+    }
+
+    /// The time up to which all renewals have arrived. It also allows for one tick, because `clock` may be behind when a lease starts.
+    const fn settled(&self) -> Duration {
+        self.clock.saturating_sub(self.tick_max)
     }
 
     /// Updates the time of the next check.
@@ -339,8 +344,12 @@ impl Leases {
             return due;
         }
 
-        let mut ids: Vec<LeaseId> =
-            self.schedule.range(..=(self.clock, LeaseId::new(i64::MAX))).take(CHECKED_MAX).map(|(_, id)| *id).collect();
+        let mut ids: Vec<LeaseId> = self
+            .schedule
+            .range(..=(self.settled(), LeaseId::new(i64::MAX)))
+            .take(CHECKED_MAX)
+            .map(|(_, id)| *id)
+            .collect();
         let by_wall_clock = mutation::is_on(Mutation::ExpireLeaseByWallClock);
         if by_wall_clock {
             ids = self.all.keys().copied().collect();
@@ -354,7 +363,7 @@ impl Leases {
             let LeaseRecord { deadline, is_open, .. } = lease.written;
             let left = self.end_of(lease).saturating_sub(self.clock);
             // Leases that are over stay in the schedule until an entry ends them.
-            if self.over_at(lease) <= self.clock || by_wall_clock && deadline <= wall {
+            if self.over_at(lease) <= self.settled() || by_wall_clock && deadline <= wall {
                 if (is_open || deadline != UnixNanos::ZERO) && !self.is_trial {
                     due.checkpoints.push((id, Duration::ZERO));
                 } else {

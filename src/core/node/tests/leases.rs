@@ -185,3 +185,13 @@ fn a_slow_follower_delays_no_expiry() {
     slowness::probe(&mut cluster, [1, 1, 7000], 5);
     assert!(!cluster.has_lease(0));
 }
+
+#[test]
+fn a_delay_that_has_passed_delays_no_expiry() {
+    let mut cluster = TestCluster::with_lease(2);
+    slowness::probe(&mut cluster, [3000; 3], 30);
+    assert!(cluster.has_lease(0));
+
+    slowness::probe(&mut cluster, [1; 3], 15);
+    assert!(!cluster.has_lease(0));
+}
