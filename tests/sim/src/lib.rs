@@ -13,6 +13,7 @@ mod failover;
 pub mod faults;
 mod handshakes;
 pub mod host;
+mod lease_ends;
 mod log_replay;
 mod lost_disks;
 #[doc(hidden)]

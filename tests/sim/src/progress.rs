@@ -37,7 +37,7 @@ const ELECTION_TIME: Nanos = 3 * SECOND;
 pub(crate) struct Progress {
     hosts: [HostProgress; HOSTS_MAX],
     /// When there last was a fault that can cause an election.
-    disturbed_at: Nanos,
+    pub(crate) disturbed_at: Nanos,
 }
 
 #[derive(Default)]
@@ -88,6 +88,7 @@ impl Simulation {
         self.note_disk_size(host);
         self.note_disturbances();
         self.check_catch_up_time(host);
+        self.check_lease_ends(host);
     }
 
     fn note_disturbances(&mut self) {

@@ -30,6 +30,7 @@ use crate::failover::Failovers;
 use crate::faults::HostFaults;
 use crate::handshakes::Rejoins;
 use crate::host::{Host, HostConfig, StartFailure};
+use crate::lease_ends::LeaseEnds;
 use crate::log_replay::VisibleState;
 use crate::lost_disks::LostDisks;
 use crate::marks::Mark;
@@ -113,6 +114,7 @@ pub struct Simulation {
     pub(crate) side_files: SideFiles,
     pub(crate) quotas: QuotaState,
     pub(crate) progress: Progress,
+    pub(crate) lease_ends: LeaseEnds,
     pub(crate) failovers: Failovers,
     pub(crate) sickness: Sickness,
     pub(crate) scenario_inbox: ScenarioInbox,
@@ -198,6 +200,7 @@ impl Simulation {
             side_files: SideFiles::draw(&plan),
             quotas: QuotaState::draw(&plan, config.value_bytes),
             progress: Progress::default(),
+            lease_ends: LeaseEnds::default(),
             failovers: Failovers::default(),
             sickness: Sickness::default(),
             scenario_inbox: ScenarioInbox::default(),

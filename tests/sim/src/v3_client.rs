@@ -232,6 +232,10 @@ impl V3Client {
         self.pending.is_none() && self.watching.is_some() && self.is_caught_up
     }
 
+    pub(crate) fn is_renewing(&self, lease: LeaseId) -> bool {
+        matches!(self.pending, Some(V3PendingRequest { request: V3Request::Renew(id), .. }) if id == lease.get())
+    }
+
     pub fn target_host(&self) -> Option<HostId> {
         self.pending.as_ref().map(|pending| pending.host)
     }
@@ -608,6 +612,10 @@ impl Simulation {
         let Some(pending) = client.pending.take() else { return };
         if matches!(reply, V3Response::Unknown | V3Response::NotDone) {
             client.host = ((u64::from(client.host) + 1) % hosts) as HostId;
+        }
+        if let V3Request::Renew(id) = pending.request {
+            // The member may have sent the renewal again just before the response, and that message takes as long as the first.
+            self.lease_ends.may_be_renewed(LeaseId::new(id), 2 * self.now - pending.begun);
         }
         let think = client.rng.wait(self.config.think_time) + MILLI;
         self.plan_v3_client_event(number, think, V3ClientEvent::Act);

@@ -22,6 +22,10 @@ pub(super) const BYTES_PER_SECOND: u64 = VALUE.len() as u64 * (SECOND / STEP) * 
 /// The shortest TTL that the server grants. With this number of leases, each is renewed after a third of it.
 const TTL_SECONDS: u64 = 2;
 const LEASES: usize = 13;
+/// For this long, a member sends a renewal again.
+const REQUEST_TIMEOUT: Nanos = 7 * SECOND;
+/// One in this many rounds grants a lease that nobody renews.
+const ABANDONED_EVERY: usize = 50;
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -85,9 +89,16 @@ impl Simulation {
         let command = match ROUND[number % ROUND.len()] {
             // In a trial, renewals are no part of raft.
             Kind::Renewal if self.config.replaces_etcd => return self.give_input(host, Input::LinearRead { token }),
+            Kind::Read if round.is_multiple_of(ABANDONED_EVERY) && !self.config.replaces_etcd => {
+                let id = LeaseId::new((1 + LEASES + round / ABANDONED_EVERY) as i64);
+                Command::V3(Write::LeaseGrant { id, ttl: TTL_SECONDS })
+            }
             Kind::Read => return self.give_input(host, Input::LinearRead { token }),
             Kind::Renewal if round < LEASES => Command::V3(Write::LeaseGrant { id, ttl: TTL_SECONDS }),
-            Kind::Renewal => Command::V3(Write::LeaseRenew { id }),
+            Kind::Renewal => {
+                self.lease_ends.may_be_renewed(id, self.now + REQUEST_TIMEOUT);
+                Command::V3(Write::LeaseRenew { id })
+            }
             Kind::Write => {
                 let process = self.hosts[usize::from(host)].process.as_mut().expect("no process ends in these runs");
                 if process.log.admit(VALUE.len(), || SizeChange::Unchanged) != Admission::Yes {

@@ -3,7 +3,7 @@
 //! A steady load (`load.rs`) measures the healthy cluster first. Then a symptom begins (`symptom.rs`), and these checks apply:
 //!
 //! 1. With one sick member, no request fails at the others, and after 5 s none takes more than four times the healthy time.
-//! 2. No lease ends that a client of a healthy member renews.
+//! 2. No lease ends that a client of a healthy member renews. `lease_ends.rs` checks that the other leases end.
 //! 3. There are no more elections than [`Pattern::elections_max`].
 //! 4. The others name the sick member with the right cause, and name nobody else.
 //! 5. A member with a dead disk moves its clients. `failover.rs` checks that no healthy member does.
