@@ -33,6 +33,19 @@ pub fn latency_json(latency: &Histogram<u64>) -> Value {
     latencies
 }
 
+/// The first line of a table of [`times_row`].
+pub fn times_header() -> String {
+    format!("{:15}{:>9}{:>9}{:>9}{:>9}{:>10}", "ms", "p50", "p99", "p99.9", "max", "number")
+}
+
+/// Formats the quantiles and the maximum in milliseconds, and the number of times.
+pub fn times_row(name: &str, times: &Histogram<u64>) -> String {
+    let millis = |nanos: u64| nanos as f64 / 1e6;
+    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|quantile| millis(times.value_at_quantile(quantile)));
+    let (max, number) = (millis(times.max()), times.len());
+    format!("{name:15}{p50:9.1}{p99:9.1}{p999:9.1}{max:9.1}{number:10}")
+}
+
 impl LoadReport<'_> {
     fn requests_per_second(&self) -> f64 {
         self.measurement.completed as f64 / self.measurement.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)

@@ -2,7 +2,6 @@
 //! of Kubernetes object, such as `/registry/pods/`.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,7 @@ use super::objects::{
 };
 use super::results::{Group, Results};
 use crate::results::BenchError;
-use crate::stream::TlsTarget;
+use crate::target::Target;
 use crate::v3::connection::{Connection, READ_BUFFER_BYTES};
 
 pub const APISERVERS: usize = 3;
@@ -151,13 +150,6 @@ struct Client {
     /// Calls that wait because [`MAX_CALLS`] calls are open.
     waiting: VecDeque<Call>,
     watch: Option<u32>,
-}
-
-/// A server, and the `:authority` header of requests to it.
-pub struct Target {
-    pub address: SocketAddr,
-    pub authority: String,
-    pub tls: Option<TlsTarget>,
 }
 
 pub struct Apiservers {

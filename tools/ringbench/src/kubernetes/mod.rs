@@ -7,7 +7,6 @@ mod apiservers;
 mod messages;
 mod objects;
 mod results;
-mod schedule;
 
 use std::time::Duration;
 
@@ -18,11 +17,11 @@ use crate::output;
 use crate::process;
 use crate::progress::Progress;
 use crate::results::BenchError;
-use crate::tls::tls_target;
-use apiservers::{APISERVERS, Apiservers, Target};
+use crate::schedule::{Schedule, TICK};
+use crate::target::Target;
+use apiservers::{APISERVERS, Apiservers};
 use objects::{Kind, NAMESPACE_PODS};
 use results::{Report, Results};
-use schedule::{Schedule, TICK};
 
 /// kubelets renew the leases of their nodes at this interval. If the next renewal is due before the response arrives,
 /// that renewal is skipped and counts as a timeout.
@@ -78,11 +77,7 @@ struct Cluster<'a> {
 }
 
 pub fn run(options: &KubernetesOptions) -> Result<(), BenchError> {
-    let mut targets = Vec::new();
-    for target in &options.target {
-        let tls = tls_target(target, &options.tls)?.map(|tls| tls.for_http2());
-        targets.push(Target { address: target.address()?, authority: target.host_port(), tls });
-    }
+    let targets = options.target.iter().map(|url| Target::resolve(url, &options.tls)).collect::<Result<_, _>>()?;
     let apiservers = Apiservers::connect(targets)?;
     // The first compaction begins after one interval.
     let compaction = Schedule::new(apiservers.now() + options.compaction_interval, 1, options.compaction_interval);

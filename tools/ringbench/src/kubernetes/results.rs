@@ -6,7 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::report::latency_json;
+use crate::report::{latency_json, times_header, times_row};
 use crate::results::{Measurement, histogram, record};
 
 /// A number of nodes is only supported if the 99th percentiles of latency and watch delay are below this limit.
@@ -79,10 +79,6 @@ pub struct Report {
     pub results: Results,
 }
 
-fn millis(nanos: u64) -> f64 {
-    nanos as f64 / 1e6
-}
-
 impl Report {
     /// The average numbers of CPU cores that the server and the load generator have used.
     fn cores(&self) -> (Option<f64>, f64) {
@@ -132,14 +128,11 @@ impl Report {
             line(format!("server CPU      {cores:.2} cores"));
         }
         line(format!("ringbench CPU   {own_cores:.2} cores"));
-        line(format!("{:15}{:>9}{:>9}{:>9}{:>9}{:>10}", "ms", "p50", "p99", "p99.9", "max", "number"));
+        line(times_header());
         let all = [("all requests", &total.latency)];
         let groups = GROUPS.into_iter().zip(groups).filter(|(_, times)| !times.is_empty());
         for (name, times) in all.into_iter().chain(groups).chain([("watch delay", watch_delay)]) {
-            let quantiles = [0.5, 0.99, 0.999].map(|quantile| millis(times.value_at_quantile(quantile)));
-            let [p50, p99, p999] = quantiles;
-            let (max, number) = (millis(times.max()), times.len());
-            line(format!("{name:15}{p50:9.1}{p99:9.1}{p999:9.1}{max:9.1}{number:10}"));
+            line(times_row(name, times));
         }
         out
     }
