@@ -5,14 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringd_messages::v3::{Method, MoveLeaderRequest, RangeRequest, RangeResponse, StatusResponse};
-use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
-use ringd_testkit::bench::cluster::{MEMBERS, tls_flags};
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::bench::cluster::MEMBERS;
 use ringd_testkit::bench::control_group::ControlGroup;
+use ringd_testkit::bench::secure::{secure_clients, secure_peers};
 use ringd_testkit::bench::servers::KUBEADM_SNAPSHOTS;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::TestDisk;
 use ringd_testkit::v3::{FailoverClient, put_request, range_request};
-use ringd_testkit::{DiskSpeed, Frozen, Links, free_port, wait_for, wait_until};
+use ringd_testkit::{DiskSpeed, Frozen, Links, wait_for, wait_until};
 use rustix::process::Signal;
 
 const DISK_BYTES: usize = 2 << 30;
@@ -129,34 +130,4 @@ impl Cloud {
         let status: StatusResponse = self.cluster.grpc(member).call_empty(Method::Status, &[]).expect("a status");
         status.raft_term
     }
-}
-
-/// Sets up mutual TLS between the members, as kubeadm does. Each new connection then needs a handshake.
-fn secure_peers(cluster: &mut Cluster) -> CertificateFiles {
-    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().ip().to_string()).collect();
-    let hosts: Vec<&str> = addresses.iter().map(String::as_str).chain(["127.0.0.1"]).collect();
-    let certificates = CertificateFiles::new();
-    certificates
-        .authority
-        .issue(&certificates.path("good"), &CertificateOptions { hosts: &hosts, ..Default::default() });
-
-    cluster.flags.extend(tls_flags(&certificates, "peer-"));
-    for node in &mut cluster.nodes {
-        node.use_https_for_peers();
-    }
-    certificates
-}
-
-/// Gives each member a second URL for clients.
-fn secure_clients(cluster: &mut Cluster, certificates: &CertificateFiles) -> Vec<SocketAddr> {
-    cluster.flags.extend(tls_flags(certificates, ""));
-
-    let mut addresses = Vec::new();
-    for node in &mut cluster.nodes {
-        let address = SocketAddr::new(node.address().ip(), free_port());
-        let flag = format!("--listen-client-urls={},https://{address}", node.server_url());
-        node.flags.push(flag);
-        addresses.push(address);
-    }
-    addresses
 }

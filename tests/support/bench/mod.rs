@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod control_group;
 pub mod plot;
 pub mod ringbench;
+pub mod secure;
 pub mod servers;
 pub mod table;
 
