@@ -13,7 +13,7 @@ use crate::stream::CONNECT_TIMEOUT;
 use crate::v3::V3Operation;
 
 /// By default, Linux has about 28,000 ports for the connections to one server.
-const MAX_CLIENTS: u64 = 20_000;
+pub const MAX_CLIENTS: u64 = 20_000;
 const MAX_STREAMS: u64 = 10_000;
 /// Key names have 8 digits.
 const MAX_KEYS: u64 = 100_000_000;
@@ -22,6 +22,8 @@ const MAX_VALUE_BYTES: u64 = 8 * 1024 * 1024;
 pub const MAX_NODES: u64 = 5_000_000;
 /// The default limit for the pods of a kubelet.
 const MAX_PODS_PER_NODE: u64 = 110;
+const MAX_WORKERS: u64 = 1_000_000;
+const MAX_TTL_SECONDS: u64 = 86_400;
 const MAX_SAMPLES: u64 = 125;
 /// Maximum number of samples with `--quick`.
 pub const QUICK_SAMPLES: usize = 30;
@@ -49,6 +51,15 @@ pub enum Command {
     /// and compact the history. Requests begin at planned times, even if the server is slow, and latency counts from
     /// these times. The server must be new and without data.
     Kubernetes(KubernetesOptions),
+    /// Simulate a fleet of workers, and measure whether they stay registered
+    ///
+    /// Each worker has its own connection, login and lease, a key with that lease, and five watches, and reconnects like
+    /// a gRPC client. When all have registered, one more client writes to the watched keys. Stop or restart members
+    /// meanwhile, to see how long the workers need to return. The test removes its keys and leases, also after Ctrl-C.
+    ///
+    /// The exit status is 1 if a lease was lost or had no renewal within its TTL, if an event is missing, or if a worker
+    /// never registered or returned.
+    Fleet(FleetOptions),
     /// Measure how long a disk needs to make appends to a write-ahead log durable
     ///
     /// The test creates a directory in DIR and removes it at the end. The files in it need about 450 MB by default, and
@@ -188,6 +199,44 @@ pub struct KubernetesOptions {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct FleetOptions {
+    /// URLs of the members of one cluster, separated by commas; the workers are distributed among them
+    #[arg(long, value_name = "URL,...", default_value = "http://127.0.0.1:2379", value_delimiter = ',')]
+    pub target: Vec<TargetUrl>,
+    /// Number of workers; all begin at the same time
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = count(MAX_WORKERS))]
+    pub workers: usize,
+    /// Duration of the measurement after all workers have registered, in seconds or with a unit: 500ms, 10s, 5m; Ctrl-C
+    /// ends it earlier
+    #[arg(long, default_value = "1m", value_parser = fleet_time)]
+    pub duration: Duration,
+    /// TTL of the leases in whole seconds, or with a unit: 10s, 1m; each lease is renewed after a third of it
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
+    pub ttl: Duration,
+    /// Writes per second to all watched keys together; 0 for none
+    #[arg(long, value_name = "N", default_value_t = 10.0, value_parser = rate_or_zero)]
+    pub rate: f64,
+    /// Number of workers that watch the same five keys, and so the number of events for each write
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = count(MAX_WORKERS))]
+    pub group_size: usize,
+    /// Time limit for each of: the registration of all workers, their return after the measurement, and the removal of
+    /// their leases
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = fleet_time)]
+    pub timeout: Duration,
+    /// Path below which the test creates a new path for its keys
+    #[arg(long, default_value = "/ringbench", value_parser = prefix)]
+    pub prefix: String,
+    /// Name and password with which each worker logs in; the user must be permitted to read and write below --prefix
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user)]
+    pub user: Option<String>,
+    #[command(flatten)]
+    pub tls: TlsFiles,
+    /// Print the results as one JSON object instead of text, and each notice on standard error as a line of JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct V3Options {
     /// Operation to measure
     #[arg(value_name = "WORK")]
@@ -278,6 +327,10 @@ fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
+fn rate_or_zero(text: &str) -> Result<f64, String> {
+    if text.parse() == Ok(0.0) { Ok(0.0) } else { rate(text).map_err(|problem| format!("{problem}, or 0")) }
+}
+
 fn user(text: &str) -> Result<String, String> {
     match text.split_once(':') {
         Some((name, _)) if !name.is_empty() => Ok(text.to_owned()),
@@ -308,6 +361,18 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn interval(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|time| if time.is_zero() { Err("must not be zero".into()) } else { Ok(time) })
+}
+
+/// A [`Schedule`](crate::schedule::Schedule) counts its ticks in 32 bits, which lasts for 49 days.
+fn fleet_time(text: &str) -> Result<Duration, String> {
+    const MAX: Duration = Duration::from_secs(14 * 86_400);
+    interval(text).and_then(|time| if time > MAX { Err("must be at most 14 days".into()) } else { Ok(time) })
+}
+
+fn ttl(text: &str) -> Result<Duration, String> {
+    let is_valid = |time: &Duration| time.subsec_nanos() == 0 && (1..=MAX_TTL_SECONDS).contains(&time.as_secs());
+    let problem = || format!("must be a whole number of seconds from 1 to {MAX_TTL_SECONDS}");
+    duration(text).and_then(|time| Some(time).filter(is_valid).ok_or_else(problem))
 }
 
 /// Requires at least one second, because the writes that replace a pod must fit into its lifetime one after the other.
@@ -344,6 +409,8 @@ mod tests {
         assert!(duration("1h").is_err() && duration("").is_err() && duration("-1s").is_err());
         assert_eq!(prefix("/a/b/"), Ok("/a/b".into()));
         assert!(interval("0").is_err() && pod_lifetime("999ms").is_err() && pod_lifetime("1s").is_ok());
+        assert!(ttl("1m").is_ok() && ttl("0").is_err() && ttl("1500ms").is_err() && fleet_time("99999m").is_err());
+        assert!(rate_or_zero("0").is_ok() && rate_or_zero("0.01").is_err() && rate_or_zero("nan").is_err());
         assert!(user("u:p:q").is_ok() && user("u").is_err() && user(":p").is_err());
         assert!(prefix("a").is_err() && prefix("/a b").is_err() && prefix("/a/../b").is_err());
     }

@@ -1,13 +1,18 @@
 //! A minimal gRPC client connection over HTTP/2.
 //!
-//! Request headers equal those of etcd's Go client without TLS. Response headers aren't decoded: a call succeeded if
-//! its response has a message. The server's flow-control windows and its limit of concurrent streams are ignored.
+//! Request headers equal those of etcd's Go client without TLS. By default, response headers aren't decoded: a call
+//! succeeded if its response has a message. The server's flow-control windows and its limit of concurrent streams are ignored.
+
+mod details;
 
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use foldhash::fast::FixedState;
 use ringd_storage::payload::protobuf::push_varint;
+
+#[doc(hidden)]
+pub use details::{CallError, Details};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Flow-control window of the connection and of each stream.
@@ -29,6 +34,8 @@ const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+/// The error code for a stream that is no longer needed.
+const CANCEL: u32 = 8;
 
 /// A map with HTTP/2 stream identifiers as keys.
 pub type StreamMap<T> = HashMap<u32, T, FixedState>;
@@ -71,6 +78,7 @@ pub struct GrpcConnection {
     unconfirmed_bytes: u32,
     /// How much of each message is returned to the caller.
     pub head_bytes: usize,
+    details: Option<Box<Details>>,
 }
 
 fn push_frame(out: &mut Vec<u8>, frame_type: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -104,6 +112,10 @@ fn push_indexed_header(out: &mut Vec<u8>, name: HeaderName, value: &str) {
             out.extend_from_slice(name.as_bytes());
         }
     }
+    push_header_value(out, value);
+}
+
+fn push_header_value(out: &mut Vec<u8>, value: &str) {
     // The first byte has seven bits for the length. If all are set, the rest of the length follows.
     match value.len().checked_sub(127) {
         None => out.push(value.len() as u8),
@@ -122,14 +134,34 @@ impl GrpcConnection {
         settings.extend_from_slice(&WINDOW_BYTES.to_be_bytes());
         push_frame(&mut output, SETTINGS, 0, 0, &settings);
         push_frame(&mut output, WINDOW_UPDATE, 0, 0, &(WINDOW_BYTES - DEFAULT_WINDOW_BYTES).to_be_bytes());
-        let responses = StreamMap::default();
-        Self { output, token, paths: Vec::new(), next_stream: 1, responses, unconfirmed_bytes: 0, head_bytes: 0 }
+        let (paths, responses) = Default::default();
+        Self { output, token, paths, next_stream: 1, responses, unconfirmed_bytes: 0, head_bytes: 0, details: None }
+    }
+
+    /// A connection that returns whole messages, and collects [`Details`].
+    #[doc(hidden)]
+    pub fn with_details(is_https: bool) -> Self {
+        let mut details = Box::<Details>::default();
+        details.is_https = is_https;
+        Self { head_bytes: usize::MAX, details: Some(details), ..Self::new(None) }
+    }
+
+    #[doc(hidden)]
+    pub fn details(&mut self) -> Option<&mut Details> {
+        self.details.as_deref_mut()
     }
 
     /// Starts a call and returns its stream. All calls of a connection must have the same authority.
     pub fn start_call(&mut self, path: &str, authority: &str) -> u32 {
+        self.start_call_with_token(path, authority, None)
+    }
+
+    /// Like [`GrpcConnection::start_call`], for a connection whose calls have different tokens.
+    #[doc(hidden)]
+    pub fn start_call_with_token(&mut self, path: &str, authority: &str, token: Option<&str>) -> u32 {
         let shared_headers = 4 + usize::from(self.token.is_some());
-        let mut headers = vec![0x83, 0x86]; // `:method: POST` and `:scheme: http` of the static table
+        let is_https = self.details.as_ref().is_some_and(|details| details.is_https);
+        let mut headers = vec![0x83, 0x86 + u8::from(is_https)]; // `:method: POST` and `:scheme` of the static table
         let known = self.paths.iter().position(|known| known == path);
         if known.is_none() {
             push_indexed_header(&mut headers, HeaderName::Static(4), path);
@@ -155,6 +187,12 @@ impl GrpcConnection {
             }
         }
 
+        if let Some(token) = token {
+            // This form leaves the dynamic table as it is (RFC 7541, section 6.2.2).
+            headers.extend_from_slice(b"\x00\x05token");
+            push_header_value(&mut headers, token);
+        }
+
         let stream = self.next_stream;
         self.next_stream += 2;
         push_frame(&mut self.output, HEADERS, END_HEADERS, stream, &headers);
@@ -174,6 +212,14 @@ impl GrpcConnection {
         }
     }
 
+    /// Ends a call, which then has no further events.
+    #[doc(hidden)]
+    pub fn cancel(&mut self, stream: u32) {
+        if self.responses.remove(&stream).is_some() {
+            push_frame(&mut self.output, RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
+        }
+    }
+
     /// Handles the complete frames at the start of `input`, and appends their events. Returns the length of these frames, or
     /// `None` if the server ends the connection.
     pub fn receive(&mut self, input: &[u8], events: &mut Vec<GrpcEvent>) -> Option<usize> {
@@ -183,6 +229,16 @@ impl GrpcConnection {
             let Some(payload) = input.get(at + 9..at + 9 + length) else { break };
             let (frame_type, flags) = (header[3], header[4]);
             let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
+            if let Some(details) = &mut self.details {
+                let is_open = self.responses.contains_key(&stream);
+                match frame_type {
+                    HEADERS => details.read_headers(stream, is_open, payload)?,
+                    RST_STREAM if is_open => details.read_reset(stream, payload),
+                    SETTINGS => details.has_settings = true,
+                    GOAWAY => details.has_go_away = true,
+                    _ => {}
+                }
+            }
             match frame_type {
                 DATA => self.receive_data(stream, payload, events),
                 SETTINGS if flags & ACK == 0 => push_frame(&mut self.output, SETTINGS, ACK, 0, &[]),
@@ -280,6 +336,27 @@ mod tests {
             push_frame(&mut updates, WINDOW_UPDATE, 0, renewed, &(frames * 0xff_ffff).to_be_bytes());
         }
         assert_eq!(connection.output, updates);
+    }
+
+    #[test]
+    fn the_headers_of_a_cancelled_call_count_for_later_errors() {
+        let mut connection = GrpcConnection::with_details(false);
+        let [cancelled, failed, refused] = [(); 3].map(|()| connection.start_call("/p", "h"));
+        connection.cancel(cancelled);
+
+        let (mut headers, mut input, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        push_indexed_header(&mut headers, HeaderName::New("grpc-status"), "5");
+        push_indexed_header(&mut headers, HeaderName::New("grpc-message"), "100%25");
+        push_frame(&mut input, HEADERS, END_HEADERS | END_STREAM, cancelled, &headers);
+        push_frame(&mut input, HEADERS, END_HEADERS | END_STREAM, failed, b"\xbf\xbe");
+        push_frame(&mut input, RST_STREAM, 0, refused, &7_u32.to_be_bytes());
+        assert_eq!(connection.receive(&input, &mut events), Some(input.len()));
+
+        assert_eq!(events, [failed, refused].map(|stream| GrpcEvent::End { stream, succeeded: false }));
+        let details = connection.details().expect("details");
+        assert_eq!(details.take_error(cancelled), None);
+        assert_eq!(details.take_error(failed), Some(CallError { code: "NotFound", message: "100%".into() }));
+        assert_eq!(details.take_error(refused).map(|error| error.code), Some("Unavailable"));
     }
 
     #[test]

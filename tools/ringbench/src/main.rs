@@ -4,6 +4,7 @@
 
 use ringd_cli::arguments;
 mod cli;
+mod fleet;
 mod http;
 mod kubernetes;
 use ringd_cli::man;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         Command::Get(options) => run_v2(V2Operation::Get, &options).map_err(|e| e.to_string()),
         Command::V3(options) => run_v3(&options).map_err(|e| e.to_string()),
         Command::Kubernetes(options) => kubernetes::run(&options).map_err(|e| e.to_string()),
+        Command::Fleet(options) => fleet::run(&options).map_err(|e| e.to_string()),
         Command::Wal(options) => wal::run(&options).map_err(|e| e.to_string()),
         Command::Man => {
             output::print(&man::page(&Cli::command()));

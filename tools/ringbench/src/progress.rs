@@ -25,6 +25,12 @@ impl Progress {
         Progress { bar, next_update: now }
     }
 
+    /// Writes a line to standard error, above the bar.
+    pub fn report(&self, line: &str) {
+        let report = || ringd_input::terminal::report(line);
+        self.bar.as_ref().map_or_else(report, |bar| bar.suspend(report));
+    }
+
     /// Moves the bar to `fraction` (0 to 1) and shows the message, unless the last update was a short time ago.
     pub fn update(&mut self, now: Instant, fraction: f64, message: impl FnOnce() -> String) {
         let Some(bar) = &self.bar else { return };

@@ -26,18 +26,22 @@ impl Schedule {
         f64::from(self.objects) / self.period.as_secs_f64()
     }
 
-    /// Returns the next operation if its time has come: the number of an object, and the planned time.
-    pub fn take_due(&mut self, now: Duration) -> Option<(u32, Duration)> {
+    /// The planned time of the next operation. `None` without objects.
+    pub fn next_time(&self) -> Option<Duration> {
         let objects = u64::from(self.objects);
         let (round, place) = (self.begun.checked_div(objects)?, self.begun % objects);
         let nanos = u128::from(round) * self.period.as_nanos()
             + u128::from(place) * self.period.as_nanos() / u128::from(objects)
             + self.start.as_nanos();
         let ticks = nanos.div_ceil(TICK.as_nanos()) as u32;
-        let planned_at = TICK * ticks;
-        if planned_at > now {
-            return None;
-        }
+        Some(TICK * ticks)
+    }
+
+    /// Returns the next operation if its time has come: the number of an object, and the planned time.
+    pub fn take_due(&mut self, now: Duration) -> Option<(u32, Duration)> {
+        let planned_at = self.next_time().filter(|time| *time <= now)?;
+        let objects = u64::from(self.objects);
+        let place = self.begun % objects;
         self.begun += 1;
         // The permutation spreads consecutive operations over the keys.
         Some(((u128::from(place) * u128::from(STRIDE) % u128::from(objects)) as u32, planned_at))

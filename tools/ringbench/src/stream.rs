@@ -63,16 +63,16 @@ impl ServerStream {
     ) -> Result<Self, BenchError> {
         let failed = |source| BenchError::Connect { address, source };
         let socket = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(failed)?;
-        let mut stream = Self::new(socket, tls).map_err(failed)?;
+        socket.set_nonblocking(true).map_err(failed)?;
+        let mut stream = Self::new(TcpStream::from_std(socket), tls).map_err(failed)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         registry.register(stream.socket(), Token(token), interest).map_err(failed)?;
         Ok(stream)
     }
 
-    fn new(socket: std::net::TcpStream, tls: Option<&TlsTarget>) -> io::Result<Self> {
+    /// Uses a socket that is connected.
+    pub fn new(socket: TcpStream, tls: Option<&TlsTarget>) -> io::Result<Self> {
         socket.set_nodelay(true)?;
-        socket.set_nonblocking(true)?;
-        let socket = TcpStream::from_std(socket);
         let Some(tls) = tls else { return Ok(Self::Plain(socket)) };
         let session = ClientConnection::new(Arc::clone(&tls.config), tls.host.clone()).map_err(io::Error::other)?;
         Ok(Self::Tls(Box::new(TlsConnection { socket, session, is_drained: false })))

@@ -12,9 +12,9 @@ use crate::stream::{ServerStream, TlsTarget};
 
 pub const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// The connection is closed or broken.
+/// The connection is closed, or broken with this error.
 #[derive(Debug)]
-pub struct Closed;
+pub struct Closed(pub Option<io::Error>);
 
 pub struct Connection {
     stream: ServerStream,
@@ -34,30 +34,34 @@ impl Connection {
         token: Option<Rc<str>>,
     ) -> Result<Self, BenchError> {
         let stream = ServerStream::connect(address, tls, registry, index)?;
-        Ok(Self { stream, grpc: GrpcConnection::new(token), input: Vec::new() })
+        Ok(Self::new(stream, GrpcConnection::new(token)))
+    }
+
+    pub fn new(stream: ServerStream, grpc: GrpcConnection) -> Self {
+        Self { stream, grpc, input: Vec::new() }
     }
 
     /// Must be called first for each event of the socket.
     pub fn handle_event(&mut self) -> Result<(), Closed> {
-        self.stream.handle_event().map_err(|_| Closed)
+        self.stream.handle_event().map_err(|error| Closed(Some(error)))
     }
 
     /// Reads from the socket once, and appends the resulting gRPC events to `events`. Returns whether the socket may
     /// have more data.
     pub fn receive(&mut self, buffer: &mut [u8], events: &mut Vec<GrpcEvent>) -> Result<bool, Closed> {
         let read = match self.stream.read(buffer) {
-            Ok(0) => return Err(Closed),
+            Ok(0) => return Err(Closed(None)),
             Ok(read) => read,
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             Err(e) if e.kind() == io::ErrorKind::Interrupted => return Ok(true),
-            Err(_) => return Err(Closed),
+            Err(e) => return Err(Closed(Some(e))),
         };
         if self.input.is_empty() {
-            let consumed = self.grpc.receive(&buffer[..read], events).ok_or(Closed)?;
+            let consumed = self.grpc.receive(&buffer[..read], events).ok_or(Closed(None))?;
             self.input.extend_from_slice(&buffer[consumed..read]);
         } else {
             self.input.extend_from_slice(&buffer[..read]);
-            let consumed = self.grpc.receive(&self.input, events).ok_or(Closed)?;
+            let consumed = self.grpc.receive(&self.input, events).ok_or(Closed(None))?;
             self.input.drain(..consumed);
         }
         Ok(read == buffer.len() || !self.stream.short_read_drains())
@@ -70,7 +74,7 @@ impl Connection {
                 Ok(written) => drop(self.grpc.output.drain(..written)),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return Err(Closed),
+                Err(e) => return Err(Closed(Some(e))),
             }
         }
         Ok(())
