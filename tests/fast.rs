@@ -122,6 +122,7 @@ pub mod tools {
     pub mod copies;
     pub mod damaged_member;
     pub mod error_cases;
+    pub mod fleet_cases;
     pub mod without_v2;
 
     mod api_choice;
@@ -135,6 +136,7 @@ pub mod tools {
     mod decoded_history;
     mod erase_history;
     mod errors;
+    mod fleet;
     mod history_retention;
     mod key_history;
     mod kubernetes_accidents;

@@ -161,12 +161,14 @@ pub mod tools {
     pub mod copies;
     pub mod damaged_member;
     pub mod error_cases;
+    pub mod fleet_cases;
     pub mod without_v2;
 
     mod advice;
     mod completion;
     mod etcd;
     mod etcd_files;
+    mod etcd_fleet;
     mod history;
     mod long_logs;
     mod long_values;

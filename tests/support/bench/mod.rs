@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod control_group;
+pub mod fleet;
 pub mod plot;
 pub mod ringbench;
 pub mod secure;
