@@ -125,6 +125,7 @@ fn ended(connection: &mut Connection, Closed(error): Closed) -> Ended {
     let details = details(connection);
     let cause = match error {
         _ if details.has_go_away => "the server sent GOAWAY".to_owned(),
+        Some(error) if error.raw_os_error().is_some() => ringd_client::plain(&error),
         Some(error) => ringd_client::tls_words(&error),
         None => "the server closed the connection".to_owned(),
     };

@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::v3::connection::READ_BUFFER_BYTES;
 
 /// A turn handles at most this many sockets, and as many timers, so that a crowd of either doesn't hold up the other.
-const STEPS_PER_TURN: usize = 256;
+const STEPS_PER_TURN: usize = 64;
 
 pub struct Crowd<'a> {
     pub context: Context<'a>,
