@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ringd_input::{SizeError, bare, flaw, parse_size};
 
+use super::StartupNotice;
 use super::error::{ConfigError, invalid};
 use super::name::flag;
 use super::settings::SettingValues;
@@ -12,7 +13,7 @@ use super::settings::SettingValues;
 const PREFIXES_MAX: usize = 256;
 
 impl SettingValues {
-    pub(super) fn prefix_quotas(&self) -> Result<BTreeMap<String, u64>, ConfigError> {
+    pub(super) fn prefix_quotas(&mut self) -> Result<BTreeMap<String, u64>, ConfigError> {
         let mut quotas = BTreeMap::new();
         for item in self.list(flag!("ringd-quota-prefix")) {
             let fail = |problem: &str| invalid(&format!("--ringd-quota-prefix {item:?}: {problem}"));
@@ -26,8 +27,21 @@ impl SettingValues {
                 return Err(fail(&format!("at most {PREFIXES_MAX} prefixes can have a quota; use shorter ones")));
             }
         }
+
+        self.notices.extend(quotas.iter().filter_map(|(prefix, bytes)| star_warning(prefix, *bytes)));
         Ok(quotas)
     }
+}
+
+/// Keys may contain a star, so such a prefix is no error.
+fn star_warning(prefix: &str, bytes: u64) -> Option<StartupNotice> {
+    let remedy = match prefix.split_once('*')?.0 {
+        "" => "--quota-backend-bytes limits all keys".to_owned(),
+        start => format!("to limit all keys that begin with {start:?}, write {:?}", format!("{start}={bytes}")),
+    };
+    Some(StartupNotice::Warn(format!(
+        "--ringd-quota-prefix {prefix:?}: a star is no wildcard, so this quota only counts keys that contain the star itself; {remedy}"
+    )))
 }
 
 fn parse(item: &str) -> Result<(&str, u64), String> {

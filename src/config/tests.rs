@@ -394,6 +394,18 @@ fn quotas_of_prefixes_are_repeated_flags_or_lists() {
 }
 
 #[test]
+fn a_star_in_a_prefix_is_literal_and_causes_a_warning() {
+    for (prefix, remedy) in
+        [("/jobs/*", "write \"/jobs/=5\""), ("/a/*/b/", "write \"/a/=5\""), ("*", "--quota-backend-bytes")]
+    {
+        let config = valid(&["--ringd-quota-prefix", &format!("{prefix}=5")]);
+        assert_eq!(config.prefix_quotas, [(prefix.to_owned(), 5)].into());
+        assert!(warns(&config, "a star is no wildcard") && warns(&config, remedy), "{:?}", config.notices);
+    }
+    assert!(!warns(&valid(&["--ringd-quota-prefix=/jobs/=5"]), "star"));
+}
+
+#[test]
 fn signed_numbers_are_parsed_like_in_go() {
     for (text, quota) in [("-1", u64::MAX), ("-9223372036854775808", u64::MAX), ("0", 2 << 30), ("+5", 5), ("0x10", 16)]
     {
