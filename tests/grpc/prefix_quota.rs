@@ -47,6 +47,23 @@ fn only_writes_that_exceed_the_quota_of_a_prefix_fail() {
 }
 
 #[test]
+fn each_full_prefix_is_logged_once() {
+    let (_instance, server, client) = start(&["--ringd-quota-prefix=/a/=1000,/ü/=500"]);
+    client.call(&sized("/a/1", 900)).expect("a put");
+    for key in ["/a/2", "/a/3", "/a/4", "/ü/1"] {
+        client.call(&sized(key, 600)).expect_err("the prefix is full");
+    }
+
+    server.wait_for_log("uses 0 of 500 bytes: delete keys there, or raise --ringd-quota-prefix");
+    let log = server.stderr();
+    let lines: Vec<_> = log.lines().filter(|line| line.contains("rejected a write")).collect();
+    assert!(
+        matches!(lines[..], [a, b] if a.contains("/a/") && a.contains("900 of 1000") && b.contains("/ü/")),
+        "{log}"
+    );
+}
+
+#[test]
 fn all_branches_of_a_transaction_count() {
     let (_instance, _server, client) = start(&["--ringd-quota-prefix=/a/=1000"]);
     client.call(&sized("/a/old", 1000)).expect("a put");

@@ -172,6 +172,7 @@ impl Frontend {
     /// Logs how many messages were omitted, when that is due. Must be called once a second, and when the process stops.
     pub fn report_omitted(&self, is_last: bool) {
         self.member.changes.tick(is_last);
+        self.member.full_prefixes.tick(is_last);
         self.failed_logins.tick(is_last);
     }
 

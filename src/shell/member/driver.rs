@@ -18,6 +18,7 @@ use ringd_storage::payload::command::Command;
 use super::changes::{self, ChangeLog};
 use super::client_outbox::ClientOutbox;
 use super::elections;
+use super::full_prefixes::FullPrefixes;
 use super::index::{self, IndexThread};
 use super::log::Disk;
 use super::outboxes::Peers;
@@ -106,6 +107,7 @@ pub struct LocalMember {
     pub snapshots: SnapshotWork,
     pub outbox: ClientOutbox,
     pub changes: ChangeLog,
+    pub full_prefixes: FullPrefixes,
     /// Whether this member was removed from the cluster. It then serves no clients, but takes part in raft while other
     /// members need it.
     pub is_removed: Cell<bool>,
@@ -152,6 +154,7 @@ impl LocalMember {
             signals: Signals::default(),
             snapshots: SnapshotWork::default(),
             changes: ChangeLog::default(),
+            full_prefixes: FullPrefixes::default(),
             is_removed: Cell::new(false),
             differed_at: Cell::new(RaftIndex::ZERO),
             applied: Arc::default(),
@@ -198,6 +201,9 @@ impl LocalMember {
                 self.disk.change(|_| ());
             }
             Err(obstacle) => {
+                if let Obstacle::PrefixFull(position) = obstacle {
+                    self.full_prefixes.log(&self.node.borrow(), position);
+                }
                 let is_quota = matches!(obstacle, Obstacle::OverQuota | Obstacle::PrefixFull(_));
                 self.metrics.write_rejected(is_quota, obstacle == Obstacle::Overload);
             }

@@ -8,7 +8,7 @@
 //! | `snapshot`, `install`, `place` | writing and loading snapshots, and moving values to their files |
 //! | `values`, `repair` | reading values from the disk, the scrub, and requests for damaged values |
 //! | `index`, `erasure`, `archive` | the files of the key history and of the archive |
-//! | `changes`, `elections`, `slowness` | the log messages that explain an incident |
+//! | `changes`, `elections`, `slowness`, `full_prefixes` | the log messages that explain an incident |
 //! | `etcd` | etcd's WAL and checkpoints in a trial |
 
 pub mod archive;
@@ -21,6 +21,7 @@ pub mod driver;
 pub mod elections;
 pub mod erasure;
 pub mod etcd;
+mod full_prefixes;
 pub mod index;
 pub mod install;
 pub mod log;
