@@ -102,6 +102,20 @@ fn top_uses_the_endpoint_if_the_advertised_url_is_unreachable() {
 }
 
 #[test]
+fn top_names_a_full_prefix() {
+    let instance = Instance::with_flags(&["--ringd-quota-prefix=/fü \"ll/=100,/roomy/=1000"]);
+    let _server = instance.start();
+    for key in ["/fü \"ll/a", "/roomy/a"] {
+        instance.grpc().put(key, &"x".repeat(85));
+    }
+
+    let problems =
+        json(&ringctl("3", &["--endpoints", &instance.client_url(), "top", "--once", "--json"]))["problems"].take();
+    let expected = "/fü \"ll/ uses more than 80 % of its quota: delete keys there, or raise --ringd-quota-prefix.";
+    assert_eq!(problems, serde_json::json!([expected]));
+}
+
+#[test]
 fn top_shows_members_that_do_not_respond() {
     let mut cluster = Cluster::new(3, &[]).started();
     let endpoints: Vec<String> = cluster.nodes.iter().map(|node| format!("http://{}", node.address())).collect();

@@ -89,6 +89,18 @@ impl MemberMetrics {
             .reduce(|sum, value| sum + value)
     }
 
+    /// The prefixes that have a quota, each with the used share of it.
+    pub fn prefix_shares(&self) -> Vec<(String, f64)> {
+        let share = |(name, used): (&String, &f64)| {
+            let labels = name.strip_prefix("ringd_prefix_used_bytes")?;
+            let quota = self.get(&format!("ringd_prefix_quota_bytes{labels}"))?;
+            // Labels are escaped like strings in JSON.
+            let label = labels.strip_prefix("{prefix=")?.strip_suffix('}')?;
+            Some((serde_json::from_str(label).unwrap_or_else(|_| label.to_owned()), used / quota))
+        };
+        self.values.iter().filter_map(share).collect()
+    }
+
     /// The buckets of a histogram without other labels: the upper bound and the number of values up to it, in ascending order.
     pub fn buckets(&self, name: &str) -> Vec<(f64, f64)> {
         let prefix = format!("{name}_bucket{{le=\"");

@@ -38,6 +38,8 @@ pub struct MemberRow {
     pub no_space: Option<bool>,
     pub memory_full: Option<bool>,
     pub disk_full: Option<bool>,
+    /// The prefixes that have a quota, each with the used share of it.
+    pub prefix_shares: Vec<(String, f64)>,
     /// Why the member is slow: `disk`, `link` or `processor`.
     pub slow: Option<&'static str>,
     /// Whether the member refuses requests that need the quorum.

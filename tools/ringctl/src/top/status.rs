@@ -1,7 +1,14 @@
 //! Describes the state and the problems of the cluster, with the same texts as the web console (`summary` in
 //! `src/ui/cluster.js`).
 
+use std::collections::BTreeSet;
+
+use ringd_input::terminal::item;
+
 use super::row::MemberRow;
+
+/// A prefix rejects writes before it is completely full, so it is reported from this share of its quota on.
+const PREFIX_PERCENT: f64 = 80.0;
 
 /// The problems of the cluster, each with the way to solve it, and a sentence about its state. `now` is the time in seconds
 /// since 1970.
@@ -32,6 +39,11 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
     } else if reached.iter().any(|row| row.no_space == Some(true)) {
         let how = "delete keys and compact, or raise --quota-backend-bytes";
         problems.push(format!("The quota is used up, so writes fail: {how}."));
+    }
+    let crowded = reached.iter().flat_map(|row| &row.prefix_shares).filter(|(_, share)| 100.0 * share > PREFIX_PERCENT);
+    for prefix in crowded.map(|(prefix, _)| item(prefix)).collect::<BTreeSet<_>>() {
+        let how = "delete keys there, or raise --ringd-quota-prefix";
+        problems.push(format!("{prefix} uses more than {PREFIX_PERCENT} % of its quota: {how}."));
     }
 
     let tolerated = if spare > 0 { plural(spare as u64, "failure") } else { "no failure".to_owned() };

@@ -271,6 +271,7 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
     row.no_space = is_set("ringd_alarm_nospace");
     row.memory_full = is_set("ringd_memory_full");
     row.disk_full = is_set("ringd_disk_full");
+    row.prefix_shares = now.prefix_shares();
     row.unavailable = is_set("ringd_unavailable");
     row.snapshot_saved_at = now.get("ringd_snapshot_time_seconds");
 
