@@ -146,6 +146,8 @@ pub struct Node {
     lease_queries: Reads<WaitingQuery>,
     /// The leader and the term that have got the ReadIndex rounds in progress. `None` if a connection to that leader was replaced.
     asked_leader: Option<(MemberId, Term)>,
+    /// Other members may know the entries up to this one. Later ones were appended while this member was the only one.
+    shared_until: RaftIndex,
     reconfig: Reconfig,
     removal: OwnRemoval,
     handover: Handover,
@@ -191,6 +193,7 @@ impl Node {
         let format_levels = FormatLevels::new(id, config.format_level);
         let handover = Handover::new(config.timing(), config.snapshots.catch_up_entries);
         Ok(Self {
+            shared_until: replica.last_index(),
             shared: Shared { config, replica, machine, format_levels, tick: 0, led_at: None, now },
             early_effects: Effects::default(),
             applied_per_turn: APPLIED_PER_TURN,
@@ -489,6 +492,7 @@ impl Node {
         let Shared { replica, machine, .. } = &mut self.shared;
         let processed = replica.drain_ready(effects, may_apply, |replica, entry, effects| {
             *apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
+            machine.notify_v3_watchers(effects);
             match machine.apply_entry(replica, &entry, effects)? {
                 Applied::Proposal(id) => self.leases.applied(id),
                 Applied::Expiry => self.expiry.applied(),

@@ -209,17 +209,33 @@ impl Node {
             self.reads.cancel_round();
             self.lease_queries.cancel_round();
         }
+        if self.members().len() > 1 {
+            self.shared_until = self.shared.replica.last_index();
+        }
 
         self.send_lease_queries(effects);
         if self.may_read()
             && let Some(context) = self.reads.begin_round(self.shared.tick)
         {
-            if self.is_current_alone() || mutation::is_on(Mutation::ReadWithoutRound) {
+            if self.is_current_alone()
+                || self.may_read_before_long_entry()
+                || mutation::is_on(Mutation::ReadWithoutRound)
+            {
                 self.reads.confirmed(&context, self.shared.machine.applied);
             } else {
                 self.shared.replica.read_index(context);
             }
         }
+    }
+
+    /// Whether an entry is being applied in steps, and no client can know it or a later one, because no other member has them. In a
+    /// cluster, another member may be faster. Even a read of other keys must then wait, because its response has the revision, which
+    /// Kubernetes takes for the newest one.
+    fn may_read_before_long_entry(&self) -> bool {
+        let machine = &self.shared.machine;
+        let is_alone = self.is_leader() && machine.members.len() == 1 && machine.applied >= self.shared_until;
+        // A value may be missing for good, and the health checks have to notice that.
+        is_alone && machine.mvcc.is_unfinished() && !machine.needs_values()
     }
 
     /// Whether a ReadIndex round can start. A leader drops rounds before the first entry of its term is committed, and reads

@@ -33,6 +33,7 @@ mod failover;
 mod history_id;
 mod leadership;
 mod leases;
+mod long_entries;
 mod members;
 mod messages;
 mod slowness;

@@ -404,6 +404,12 @@ impl Machine {
     /// Adds to `effects` the events for watchers since the last call.
     pub(crate) fn notify_watchers(&mut self, effects: &mut Effects) {
         effects.watch_events.extend(self.fired.drain(..).map(WatchEvent::V2));
+        self.notify_v3_watchers(effects);
+    }
+
+    /// Also needed before each entry, because no watcher is notified while a long one is unfinished.
+    #[inline]
+    pub(crate) fn notify_v3_watchers(&mut self, effects: &mut Effects) {
         self.mvcc.take_woken(|woken| effects.watch_events.push(WatchEvent::V3(woken)));
     }
 
