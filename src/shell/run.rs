@@ -41,7 +41,7 @@ use super::member::driver::{self, LocalMember};
 use super::member::etcd::{checkpoint, checks};
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
-use super::member::{compaction, differing, erasure, install, place, quorum, release, repair, snapshot, sync};
+use super::member::{differing, erasure, install, place, quorum, release, repair, snapshot, sync};
 use super::memory::budget::MemoryBudget;
 use super::memory::limits::MemoryLimits;
 use super::memory::{allocator, guard};
@@ -60,11 +60,13 @@ use crate::config::container::{PROXY_HAS_NO_USERS, RootPassword};
 use crate::config::server::Config;
 use crate::config::tls::TlsSettings;
 use crate::config::url::Url;
+use crate::config::v3::AutoCompaction;
 use crate::core::disk::log_manager::LogManager;
 use crate::core::disk::retention::KeepPolicy;
 use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
 use crate::core::input::Input;
 use crate::core::node::Node;
+use crate::core::node::compaction::Retention;
 use crate::core::node::takeover::TakeoverPolicy;
 use crate::core::state::quota::{PrefixQuota, Quotas};
 use crate::metrics::nanos;
@@ -250,6 +252,10 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
             .map(|(prefix, &bytes)| PrefixQuota { prefix: prefix.clone(), bytes })
             .collect(),
     });
+    node.set_retention(config.auto_compaction.map(|keep| match keep {
+        AutoCompaction::Time(time) => Retention::Time(time),
+        AutoCompaction::Revisions(count) => Retention::Revisions(count),
+    }));
     node.set_takeover_policy(TakeoverPolicy {
         is_manual: config.is_takeover_manual,
         quota_bytes: memory.ceilings.quota,
@@ -324,9 +330,6 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     spawn_member_tasks(&member, identity, &wal_dir);
     glommio::spawn_local(install::run(Rc::clone(&member), !config.force_new_cluster)).detach();
     glommio::spawn_local(archive::run(Rc::clone(&member), config.archive_retention)).detach();
-    if let Some(keep) = config.auto_compaction {
-        glommio::spawn_local(compaction::run(Rc::clone(&member), keep)).detach();
-    }
     spawn_client_tasks(front, config.timeouts);
     spawn_peer_tasks(&streams);
     glommio::spawn_local(restart::for_former_peers(config.clone(), Rc::clone(&streams))).detach();

@@ -1,4 +1,4 @@
-//! Reads and watches of slow clients during compactions.
+//! Compactions, and the writes, reads and watches that meet them.
 
 use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
@@ -85,4 +85,17 @@ fn a_compaction_at_revision_0_succeeds_before_the_first_real_one() {
 
     compact(&client, revision);
     assert_eq!(client.call(&CompactionRequest::default()).unwrap_err().code, "OUT_OF_RANGE");
+}
+
+#[test]
+fn a_member_compacts_before_the_quota_rejects_a_write() {
+    let flags = ["--quota-backend-bytes=1000000", "--auto-compaction-mode=revision", "--auto-compaction-retention=10"];
+    let (_instance, server, client) = start(&flags);
+    let put = put_request("key", &"x".repeat(20_000));
+    let calls: Vec<_> = (0..300).map(|_| client.start(Method::Put, &[], &put, true)).collect();
+    calls.iter().for_each(|call| assert_eq!(call.status().code, "OK"));
+
+    let read = |revision| client.call(&RangeRequest { revision, ..range_request("key", "") });
+    assert!(read(2).is_err() && read(301 - 10).is_ok());
+    assert!(!server.stderr().contains("NOSPACE"), "{}", server.stderr());
 }

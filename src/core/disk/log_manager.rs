@@ -456,8 +456,8 @@ impl<M: Medium> LogManager<M> {
         let admitted = self.requests.admitted_bytes + own;
         let reserve = self.reserve_bytes();
         let left = self.room_bytes().checked_sub(admitted + self.requests.peer_bytes);
-        let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
-        let cannot_store = lacks_blocks || lacks_mirror_space || self.has_lost_segment;
+        let SpaceShortage { is_log_full, is_state_too_large, .. } = self.shortage;
+        let cannot_store = self.cannot_store();
         let is_ample = !is_state_too_large && !cannot_store && left.is_some_and(|left| left >= reserve);
         let change = if is_ample { SizeChange::Unchanged } else { change() };
         let reserve_kept = if change == SizeChange::Shrinks { reserve / 2 } else { reserve };
@@ -567,9 +567,19 @@ impl<M: Medium> LogManager<M> {
     #[must_use]
     #[doc(hidden)]
     pub fn disk_space(&self) -> Input<'static> {
-        let can_expire = self.room_bytes() > self.reserve_bytes() / 4 * 3;
         let Plan { needs_snapshot, snapshot_limit, .. } = self.plan();
-        Input::DiskSpace { can_expire, needs_snapshot, snapshot_limit }
+        Input::DiskSpace { can_expire: self.has_room_for_own_entries(), needs_snapshot, snapshot_limit }
+    }
+
+    fn has_room_for_own_entries(&self) -> bool {
+        self.room_bytes() > self.reserve_bytes() / 4 * 3
+    }
+
+    /// By how much the state may still grow. `None` if the log can't even take a compaction.
+    pub(crate) fn room_for_state(&self) -> Option<u64> {
+        let state_bytes = self.state_bytes.saturating_sub(self.compacted_deletion_bytes);
+        let room = if self.is_full() { 0 } else { self.last_plan.state_bytes_max.saturating_sub(state_bytes) };
+        (self.has_room_for_own_entries() && !self.cannot_store()).then_some(room)
     }
 
     /// Reports that the node has started a snapshot. [`Self::snapshot_stored`] or [`Self::snapshot_failed`] must follow.
@@ -970,8 +980,11 @@ impl<M: Medium> LogManager<M> {
 
     /// Whether clients' writes, or those that enlarge the state, are rejected because of the disk.
     pub const fn is_full(&self) -> bool {
-        let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
-        is_log_full || is_state_too_large || lacks_blocks || lacks_mirror_space || self.has_lost_segment
+        self.shortage.is_log_full || self.shortage.is_state_too_large || self.cannot_store()
+    }
+
+    const fn cannot_store(&self) -> bool {
+        self.shortage.lacks_blocks || self.shortage.lacks_mirror_space || self.has_lost_segment
     }
 
     /// Whether there was a [`PlanNotice::SegmentLost`]. Clients' writes are rejected from then on.

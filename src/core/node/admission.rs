@@ -7,6 +7,7 @@
 //!    the writes that were sent in an earlier term no longer count, and may all be applied.
 //! 2. No quota rejects a write that enlarges nothing that the quota counts.
 //! 3. A full quota has a reserve for Kubernetes ([`Priority`]). Other clients get etcd's behaviour, and in a trial so does Kubernetes.
+//! 4. A write that lacks room waits while an automatic compaction may free some (`compaction.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -91,9 +92,11 @@ impl WriteLimits {
         self.might_not_fit.set(None);
     }
 
-    /// Updates the alarm and the writes in progress after a turn.
-    pub(super) fn update(&mut self, machine: &Machine) {
-        self.alarm.update(machine.quota_bytes(), self.quotas.state_bytes, machine.alarms.disarm_count());
+    /// Updates the alarm and the writes in progress after a turn. No alarm begins while writes only wait for a compaction.
+    pub(super) fn update(&mut self, machine: &Machine, is_making_room: bool) {
+        let quota_bytes = self.quotas.state_bytes;
+        let counted_max = if is_making_room && !self.alarm.is_on() { quota_bytes } else { u64::MAX };
+        self.alarm.update(machine.quota_bytes().min(counted_max), quota_bytes, machine.alarms.disarm_count());
 
         let proposals = &machine.proposals;
         let is_settled = |(seq, _): &mut (u64, u64)| *seq < proposals.settled() || proposals.outstanding() == 0;
@@ -129,6 +132,11 @@ impl Node {
         self.limits.alarm.is_on()
     }
 
+    /// Like [`Self::is_over_quota`], but also while the alarm waits for a compaction.
+    pub const fn exceeds_quota(&self) -> bool {
+        self.is_over_quota() || self.quota_bytes() > self.limits.quotas.state_bytes
+    }
+
     /// Whether the size of the state is known, so that another check of waiting writes can have another result.
     pub fn can_recheck_writes(&self) -> bool {
         !self.store().counts_removed() && (self.is_size_settled() || !self.expects_leader())
@@ -161,7 +169,7 @@ impl Node {
         );
         debug_assert!(check.permits_obstacle(verdict), "invariant 2: a quota only rejects what it counts");
         debug_assert!(
-            verdict.is_err() || !self.is_over_quota() || check.may_use_reserve(),
+            verdict.is_err() || !self.exceeds_quota() || check.may_use_reserve(),
             "invariant 3: only Kubernetes enlarges a state that is over its quota, and only within the reserve"
         );
         verdict.inspect(|()| check.add_to_prefixes())
@@ -196,7 +204,9 @@ impl WriteCheck<'_> {
 
         match self.room(fit).and_then(|()| verdict(log.admit(bytes, || self.change_on_disk()))) {
             // Compacted versions take room, but other clients that still read them must not make this write fail.
-            Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota) if self.node.mvcc().urge_compaction() => {
+            Err(Obstacle::Later | Obstacle::DiskFull | Obstacle::OverQuota)
+                if self.node.mvcc().urge_compaction() || self.node.is_making_room() =>
+            {
                 Err(Obstacle::Later)
             }
             verdict => verdict,
@@ -243,13 +253,13 @@ impl WriteCheck<'_> {
         let node = self.node;
         let (used, quota) = (node.quota_bytes(), node.quotas().state_bytes);
         let added = node.write_bytes_outstanding() + self.cost;
-        if !node.is_over_quota() && self.fit(used, added, quota) == Fit::Certain || self.change() != SizeChange::Grows {
+        if !node.exceeds_quota() && self.fit(used, added, quota) == Fit::Certain || self.change() != SizeChange::Grows {
             return Ok(Fit::Certain);
         }
         if node.store().counts_removed() {
             return Err(Obstacle::Later);
         }
-        if !node.is_over_quota() {
+        if !node.exceeds_quota() {
             return Ok(Fit::Uncertain);
         }
 

@@ -8,6 +8,7 @@
 //! | part | decides |
 //! |---|---|
 //! | `admission`, `memory` | whether a write fits the quotas, the memory and the log, and when the state has outgrown this member |
+//! | `compaction` | when earlier versions are compacted without a client |
 //! | `availability`, `health` | when a member moves its clients, and how much later leases expire under a slow leader |
 //! | `start`, `log_reads` | when the member serves clients, and which entries are read from the WAL |
 //! | `values`, `comparison` | what happens if an entry needs a lost value, or if the state differs from the majority |
@@ -49,6 +50,8 @@ mod access;
 pub mod admission;
 mod announcements;
 mod availability;
+#[doc(hidden)]
+pub mod compaction;
 mod comparison;
 pub(crate) mod compat;
 mod config;
@@ -82,6 +85,7 @@ mod values;
 use admission::WriteLimits;
 use announcements::Announcements;
 use availability::Availability;
+use compaction::Compactor;
 pub use comparison::ComparisonPolicy;
 use comparison::{Comparison, RoundContext};
 pub use config::{NodeConfig, NodeStart};
@@ -159,6 +163,7 @@ pub struct Node {
     values: Values,
     memory: Memory,
     limits: WriteLimits,
+    compactor: Compactor,
     comparison: Comparison,
     /// Set while this member removes the erased history from its files.
     erasure: Option<OwnErasure>,
@@ -216,6 +221,7 @@ impl Node {
             values: Values::default(),
             memory: Memory::new(id),
             limits: WriteLimits::default(),
+            compactor: Compactor::default(),
             comparison,
             erasure: None,
             trial,
@@ -245,7 +251,10 @@ impl Node {
                 self.reconfig.set_deadline(token, at);
                 shared.machine.proposals.set_deadline(token, at, shared.tick);
             }
-            Input::Uptime(uptime) => shared.machine.proposals.set_uptime(uptime),
+            Input::Uptime(uptime) => {
+                shared.machine.proposals.set_uptime(uptime);
+                self.compactor.now = uptime;
+            }
             Input::Members { token, change } => self.change_members(token, change),
             Input::LinearRead { token } => self.reads.push(token, shared.tick),
             Input::TimeToLive { token, id } => self.ask_time_to_live(token, id),
@@ -385,6 +394,7 @@ impl Node {
         let takes_over_soon = self.takes_over_soon();
         self.announcements.propose(&mut self.shared, &self.start, self.trial.stage(), takes_over_soon);
         self.start.begin_read(&self.shared, &mut self.reads);
+        self.compact_if_due();
         self.prepare_repetitions();
         self.propose_expiry_if_due();
 
@@ -392,7 +402,7 @@ impl Node {
 
         // The consequences of the applied entries.
         self.memory.update_quota(&self.shared)?;
-        self.limits.update(&self.shared.machine);
+        self.limits.update(&self.shared.machine, self.is_making_room());
         self.values.request_needed(&mut self.shared.machine, effects);
         self.shared.machine.notify_watchers(effects);
         self.installer.update(self.shared.replica.installing(), effects.install);
@@ -446,6 +456,7 @@ impl Node {
             }
             self.start.update_vote_guard(&mut self.shared, self.trial.has_etcd_peer(), effects);
             let has_checked = self.advance_checks();
+            self.compact_if_due();
 
             if !self.start.end_replay(&mut self.shared) && !self.has_requests_for_raft() && !has_checked {
                 return Ok(());

@@ -29,6 +29,7 @@ use crate::v2::{Loader, StoreOptions};
 use ringd_storage::log::record::{Entry, Record};
 
 mod admission;
+mod compaction;
 mod failover;
 mod history_id;
 mod leadership;

@@ -74,7 +74,7 @@ impl<M: Medium> MemberCore<'_, M> {
         node.poll_effects(*now, effects);
 
         // The writes that lack room may arrive through other members.
-        if node.is_over_quota() || log.is_full() {
+        if node.exceeds_quota() || log.is_full() {
             node.mvcc().urge_compaction();
         }
 
@@ -122,6 +122,7 @@ impl<M: Medium> MemberCore<'_, M> {
         }
         let has_changed =
             log.end_turn(node.shared.machine.proposals.queued_bytes(), node.state_bytes(), node.applied());
+        node.compactor.disk_room = log.room_for_state();
         log.limit_wait(node.shared.tick, node.config().request_timeout_ticks) || has_changed
     }
 

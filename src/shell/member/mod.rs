@@ -14,7 +14,6 @@
 pub mod archive;
 pub mod changes;
 pub mod client_outbox;
-pub mod compaction;
 pub mod differing;
 mod disk_messages;
 pub mod driver;

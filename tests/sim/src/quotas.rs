@@ -3,12 +3,14 @@
 //! `check/quotas.rs` judges each decision. In addition, no write may wait for long at a healthy member.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ringd_core::effects::Effects;
 use ringd_core::event::ClientToken;
 use ringd_core::input::Input;
 use ringd_core::node::Node;
 use ringd_core::node::admission::{ClientWrite, Obstacle, Verdict};
+use ringd_core::node::compaction::Retention;
 use ringd_core::state::quota::{PrefixQuota, Quotas};
 use ringd_core::v3::{Body, KeyValue, Response};
 use ringd_storage::ids::Term;
@@ -37,6 +39,7 @@ const WAIT_MAX: Nanos = 6 * SECOND;
 pub(crate) struct QuotaState {
     /// The settings of all members.
     pub limits: Quotas,
+    retention: Option<Retention>,
     /// `None` if the operator ignores the alarm.
     operator: Option<Rng>,
     processes: [Process; HOSTS_MAX],
@@ -69,6 +72,11 @@ impl QuotaState {
             };
             state.limits.prefixes = PREFIXES.into_iter().filter_map(limit).collect();
         }
+
+        state.retention = plan.stream(Feature::Retention).map(|mut rng| match rng.chance(500_000) {
+            true => Retention::Revisions(rng.range(3, 60)),
+            false => Retention::Time(Duration::from_millis(rng.range(200, 5000))),
+        });
         state
     }
 
@@ -84,14 +92,16 @@ impl Simulation {
         let at = usize::from(host);
         let Some(process) = &mut self.hosts[at].process else { return };
         process.node.set_quotas(self.quotas.limits.clone());
+        process.node.set_retention(self.quotas.retention);
         self.quotas.processes[at] = Process::default();
     }
 
     /// Lets all writes succeed again. A server would need a restart for that, which could hide a member that is stuck.
     pub(crate) fn remove_quotas(&mut self) {
-        self.quotas.limits = Quotas::default();
+        (self.quotas.limits, self.quotas.retention) = (Quotas::default(), None);
         for process in self.hosts.iter_mut().flat_map(|host| &mut host.process) {
             process.node.set_quotas(Quotas::default());
+            process.node.set_retention(None);
         }
     }
 
@@ -181,13 +191,15 @@ impl Simulation {
         let node = &process.node;
         let own = &mut self.quotas.processes[at];
         own.checker.retain_writes(|(token, _)| effects.answers.iter().all(|answer| answer.token != *token));
-        if node.is_over_quota() || process.log.is_full() {
+        if node.exceeds_quota() || process.log.is_full() {
             own.lacked_room_at = Some(self.now);
         }
 
         let quota = self.quotas.limits.state_bytes;
-        let result =
-            own.checker.alarm_is(node.is_over_quota(), node.quota_bytes(), quota, node.alarms().disarm_count());
+        // With a retention, the alarm waits for a compaction.
+        let is_delayed = self.quotas.retention.is_some() && !node.is_over_quota() && !own.checker.has_alarm();
+        let used = if is_delayed { node.quota_bytes().min(quota) } else { node.quota_bytes() };
+        let result = own.checker.alarm_is(node.is_over_quota(), used, quota, node.alarms().disarm_count());
         self.fail_on_error(result.map_err(|what| format!("host {host}: {what}")));
     }
 }

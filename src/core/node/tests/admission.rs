@@ -38,7 +38,7 @@ fn submit(cluster: &mut TestCluster, write: Write<'_>) -> Verdict {
     submit_at(cluster, 0, write)
 }
 
-fn submit_at(cluster: &mut TestCluster, node: usize, write: Write<'_>) -> Verdict {
+pub(super) fn submit_at(cluster: &mut TestCluster, node: usize, write: Write<'_>) -> Verdict {
     cluster.nodes[node].admit_write(&mut empty_log(), ClientWrite::V3(&write), 0)?;
     cluster.input(node, Input::Propose { token: token(0), command: Command::V3(write) });
     Ok(())

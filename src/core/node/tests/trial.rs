@@ -34,7 +34,7 @@ fn manual() -> TakeoverPolicy {
 
 impl TestCluster {
     /// Creates a trial that has elected node 0.
-    fn in_trial(programs: &[Program]) -> Self {
+    pub(super) fn in_trial(programs: &[Program]) -> Self {
         Self::with_policy(programs, TakeoverPolicy::default())
     }
 
@@ -96,7 +96,7 @@ impl TestCluster {
     }
 
     /// Whether etcd can read all entries after the initial ones.
-    fn etcd_can_read(&self, node: usize) -> bool {
+    pub(super) fn etcd_can_read(&self, node: usize) -> bool {
         self.disks[node].entries[self.nodes.len()..].iter().all(|entry| etcd_data(entry.as_ref()).is_some())
     }
 

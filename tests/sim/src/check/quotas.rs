@@ -1,6 +1,6 @@
 //! Checks the decisions of one process about its quotas:
 //!
-//! 1. The alarm NOSPACE is on above the quota. It ends below 95 % of the quota, or within the quota on a disarm.
+//! 1. The alarm NOSPACE is on above the quota, unless it waits for an automatic compaction. It ends below 95 % of the quota, or within the quota on a disarm.
 //! 2. A write that adds data is refused exactly while the alarm is on, or if it would take a prefix beyond its quota.
 //! 3. No quota refuses a write that adds nothing.
 //! 4. Of the writes in progress since [`QuotaChecker::loses_track`], at most one may exceed a quota together with those before it.
@@ -67,6 +67,10 @@ impl<Id> QuotaChecker<Id> {
         Err(format!("the alarm NOSPACE is {} at {used} of {quota} bytes", if is_on { "on" } else { "off" }))
     }
 
+    pub const fn has_alarm(&self) -> bool {
+        self.has_alarm
+    }
+
     /// Checks 2 and 4.
     pub fn accepts(&mut self, id: Id, demands: &Demands) -> CheckResult {
         if self.has_alarm && demands.state.growth > 0 {
@@ -89,7 +93,7 @@ impl<Id> QuotaChecker<Id> {
 
     /// Checks 2 and 3. A full memory causes the same error.
     pub fn refuses_for_state(&self, state: Demand, may_lack_memory: bool) -> CheckResult {
-        let has_reason = state.growth > 0 && (self.has_alarm || may_lack_memory);
+        let has_reason = state.growth > 0 && (self.has_alarm || state.used > state.quota || may_lack_memory);
         if has_reason { Ok(()) } else { Err(format!("the quota refuses a write without a reason: {state:?}")) }
     }
 
