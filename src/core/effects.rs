@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::ids::{MemberId, RaftIndex, Revision, Term};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::{FormatLevel, ProposalId};
 
@@ -166,6 +166,8 @@ pub enum Notice {
     MessageRefused { from: MemberId, why: MessageRejection },
     /// This member has dropped forwarded proposals that their members can't repeat. Reported at a limited rate.
     ProposalsDropped { count: usize },
+    /// This leader has proposed the regular compaction of its retention.
+    AutoCompaction { revision: Revision },
     /// The node has started a snapshot that ends with this entry.
     SnapshotStarted { index: RaftIndex },
     /// The entry with this index needs the damaged value of `version`, which is the result of [`v3::KeyValue::name`].

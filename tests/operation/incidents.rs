@@ -190,6 +190,7 @@ fn frequent_compactions_are_counted_and_automatic_ones_name_the_member() {
     instance.flags.push("--auto-compaction-retention=1s".to_owned());
     let server = instance.start();
     server.wait_for_log("compacted the v3 keys at revision 32; asked by member default (");
+    server.wait_for_log("auto-compaction at revision");
     server.wait_for_log(") itself (auto-compaction)");
 }
 

@@ -18,6 +18,7 @@ use ringd_storage::payload::v3_auth::By;
 
 use super::Node;
 use super::shared::{OwnProposal, Shared};
+use crate::effects::Notice;
 use crate::history::audit::own_client;
 use crate::state::memory_quota::MemoryNeed;
 use crate::v3::auth::ROOT;
@@ -178,7 +179,7 @@ impl Node {
             || self.can_compact() && shared.expects_leader() && !compactor.has_given_up(shared)
     }
 
-    pub(super) fn compact_if_due(&mut self) {
+    pub(super) fn compact_if_due(&mut self, notices: &mut Vec<Notice>) {
         let Some(retention) = self.compactor.retention else { return };
         let (room, is_leader, is_in_trial) = (self.room(), self.is_leader(), self.is_in_trial());
         self.compactor.advance_horizon(retention, self.mvcc().revision(), self.shared.config.heartbeat);
@@ -200,6 +201,9 @@ impl Node {
         }
         if is_scheduled {
             compactor.scheduled_at = Some(compactor.now);
+        }
+        if is_due && is_scheduled && is_leader {
+            notices.push(Notice::AutoCompaction { revision: compactor.horizon });
         }
         if is_due {
             self.propose_compaction();

@@ -394,7 +394,7 @@ impl Node {
         let takes_over_soon = self.takes_over_soon();
         self.announcements.propose(&mut self.shared, &self.start, self.trial.stage(), takes_over_soon);
         self.start.begin_read(&self.shared, &mut self.reads);
-        self.compact_if_due();
+        self.compact_if_due(&mut effects.notices);
         self.prepare_repetitions();
         self.propose_expiry_if_due();
 
@@ -456,7 +456,7 @@ impl Node {
             }
             self.start.update_vote_guard(&mut self.shared, self.trial.has_etcd_peer(), effects);
             let has_checked = self.advance_checks();
-            self.compact_if_due();
+            self.compact_if_due(&mut effects.notices);
 
             if !self.start.end_replay(&mut self.shared) && !self.has_requests_for_raft() && !has_checked {
                 return Ok(());

@@ -476,6 +476,7 @@ impl LocalMember {
                 self.peers.changed.notify();
                 self.outbox.wake_all();
             }
+            Notice::AutoCompaction { revision } => tracing::info!("auto-compaction at revision {revision}"),
             Notice::EtcdNotFollowed(why) => tracing::error!("{why}"),
             Notice::SnapshotWithheld { member } => tracing::warn!(
                 "member {member} needs a snapshot, which this member doesn't send, because its data differs from etcd's; \
