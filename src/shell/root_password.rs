@@ -12,6 +12,7 @@ use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 
 use super::auth::credentials::BCRYPT_COST;
+use super::auth::waiter::Waiter;
 use super::clients::frontend::Frontend;
 use crate::config::container::RootPassword;
 use crate::core::disk::log_manager::{Admission, SizeChange};
@@ -116,10 +117,11 @@ fn hashes(node: &Node) -> [Option<&str>; 2] {
 
 /// `is_own` tells for each API whether its root stems from the variable, or didn't exist at the start.
 async fn enable(front: &'static Frontend, password: &RootPassword, is_own: [bool; 2]) {
-    let new_hash = match front.access.credentials.hash(password.reveal().to_owned(), BCRYPT_COST, None).await {
-        Ok(hash) => hash,
-        Err(error) => die(&format!("cannot use ETCD_ROOT_PASSWORD: {error}")),
-    };
+    let new_hash =
+        match front.access.credentials.hash(password.reveal().to_owned(), BCRYPT_COST, Waiter::member()).await {
+            Ok(hash) => hash,
+            Err(error) => die(&format!("cannot use ETCD_ROOT_PASSWORD: {error}")),
+        };
 
     while !is_enabled(&front.member.node.borrow()) {
         // Another member may have created the first root, or its password may have changed since.

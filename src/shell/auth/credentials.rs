@@ -6,25 +6,25 @@
 //!    API is remembered, so that attackers can't displace verified passwords. Passwords are stored as keyed hashes with a random
 //!    key of this process.
 //! 3. Only one bcrypt operation runs at a time, so that attackers can't occupy all threads for blocking work. Client
-//!    addresses take turns. Passwords of clients that have left aren't verified, and clients that may have left wait
-//!    longer. Clients can store hashes with any cost, so expensive ones have a second queue, and absurd ones match no password.
+//!    addresses take turns. Passwords of clients that have left aren't verified (`waiter.rs`). Clients can store hashes with any
+//!    cost, so expensive ones have a second queue, and absurd ones match no password.
 //! 4. The password of a user that doesn't exist takes as long as a wrong one, so that attackers can't find out user
 //!    names.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
 use std::rc::Rc;
 
 use bcrypt::{HashParts, Version, hash_with_salt};
 use sha2::{Digest as _, Sha256};
 
+use super::waiter::{Abandoned, Waiter};
 use crate::api::v2::auth::basic_credentials;
 use crate::core::node::Node;
 use crate::core::v3::auth::{Login, StoredUser};
 use crate::shell::host::random::random_bytes;
-use crate::shell::net::turns::{TooManyWaiting, TurnPermit, Turns};
+use crate::shell::net::turns::{TurnPermit, Turns};
 
 /// The cost of bcrypt in etcd's v2 API. A hash takes about 50 ms.
 pub const BCRYPT_COST: u32 = 10;
@@ -32,12 +32,11 @@ pub const BCRYPT_COST: u32 = 10;
 const ORDINARY_COST_MAX: u32 = 12;
 /// Hashes with a higher cost than this and than `--bcrypt-cost` aren't verified. This cost takes longer than clients wait.
 const COST_MAX: u32 = 17;
-/// Maximum number of passwords in each of the two generations of [`VerifiedPasswords`].
-const GENERATION_MAX: usize = 2048;
+/// Maximum number of passwords in each of the two generations of remembered ones. It suffices for a fleet in which each
+/// worker has its own user.
+pub(super) const GENERATION_MAX: usize = 1 << 14;
 /// The hash for users that don't exist. No known password has this hash.
 const UNKNOWN_USER_HASH: &str = "$2a$10$.....................................................";
-/// Maximum number of waiting passwords. With 50 ms each, the last one waits about three seconds.
-const WAITING_MAX: usize = 64;
 /// Size of a SHA-256 block.
 const KEY_BYTES: usize = 64;
 
@@ -81,20 +80,6 @@ impl Api {
         }
     }
 }
-
-/// Whether a client waits for the verification of its password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
-    Waiting,
-    /// The client has closed its side of the connection. The client has left or reads the response, which can't be
-    /// distinguished.
-    Unknown,
-    Gone,
-}
-
-/// Permission to use bcrypt, until this value is dropped. Clients that may have left need a second permit, of
-/// [`BcryptQueue::late_turns`].
-pub type BcryptPermit<'a> = (TurnPermit<'a>, Option<TurnPermit<'a>>);
 
 /// The sender of a request, as one API sees it.
 #[derive(Debug)]
@@ -233,20 +218,13 @@ impl VerifiedPasswords {
     }
 }
 
-/// The passwords that wait for bcrypt.
-struct BcryptQueue {
-    turns: Turns,
-    /// The turns of clients that may have left. Only one of them at a time takes part in `turns`.
-    late_turns: Turns,
-}
-
 /// The results of password checks.
 pub struct Credentials {
     /// A hasher that has processed the random key.
     keyed: Sha256,
     verified: RefCell<VerifiedPasswords>,
-    ordinary: BcryptQueue,
-    expensive: BcryptQueue,
+    ordinary: Turns,
+    expensive: Turns,
     /// `--bcrypt-cost`.
     pub(super) configured_cost: Cell<u32>,
 }
@@ -257,9 +235,8 @@ impl Credentials {
     pub fn new() -> io::Result<Self> {
         let key: [u8; KEY_BYTES] = random_bytes()?;
         let keyed = Sha256::new_with_prefix(key);
-        let queue = || BcryptQueue { turns: Turns::new(1, WAITING_MAX), late_turns: Turns::new(1, WAITING_MAX) };
         let (verified, configured_cost) = (RefCell::default(), Cell::new(BCRYPT_COST));
-        Ok(Self { keyed, verified, ordinary: queue(), expensive: queue(), configured_cost })
+        Ok(Self { keyed, verified, ordinary: Turns::new(1), expensive: Turns::new(1), configured_cost })
     }
 
     pub(super) fn fingerprint(&self, secret: &[u8]) -> Fingerprint {
@@ -297,33 +274,20 @@ impl Credentials {
             .filter(|cost| *cost <= COST_MAX.max(self.configured_cost.get()))
     }
 
-    /// Waits for permission to verify a hash. Returns `None` if the client has left.
-    pub(super) async fn turn(
-        &self,
-        hash: Option<&str>,
-        address: Option<IpAddr>,
-        presence: impl Fn() -> Presence,
-    ) -> Result<Option<BcryptPermit<'_>>, TooManyWaiting> {
+    /// Waits for permission to verify a hash.
+    pub(super) async fn turn(&self, hash: Option<&str>, waiter: &mut Waiter) -> Result<TurnPermit<'_>, Abandoned> {
         let is_expensive =
             hash.and_then(|hash| self.cost_of(hash)) > Some(ORDINARY_COST_MAX.max(self.configured_cost.get()));
-        let BcryptQueue { turns, late_turns } = if is_expensive { &self.expensive } else { &self.ordinary };
-
-        let mut permit = (turns.take(address).await?, None);
-        if presence() == Presence::Unknown {
-            drop(permit);
-            let late = late_turns.take(address).await?;
-            permit = (turns.take(address).await?, Some(late));
-        }
-        Ok(Some(permit).filter(|_| presence() != Presence::Gone))
+        waiter.turn(if is_expensive { &self.expensive } else { &self.ordinary }).await
     }
 
     /// Hashes a password in a background thread.
     ///
     /// # Errors
-    /// Too many passwords are waiting, or bcrypt rejects the password.
-    pub async fn hash(&self, password: String, cost: u32, address: Option<IpAddr>) -> io::Result<String> {
+    /// The client has left, or bcrypt rejects the password.
+    pub async fn hash(&self, password: String, cost: u32, mut waiter: Waiter) -> io::Result<String> {
         let salt = random_bytes()?;
-        let turn = self.ordinary.turns.take(address).await.map_err(|_| io::Error::other("too many passwords wait"))?;
+        let turn = waiter.turn(&self.ordinary).await.map_err(|Abandoned| io::Error::other("the client has left"))?;
         let hashed = glommio::executor().spawn_blocking(move || hash_with_salt(password, cost, salt)).await;
         drop(turn);
         Ok(hashed.map_err(io::Error::other)?.format_for_version(Version::TwoA))
@@ -336,7 +300,7 @@ impl Credentials {
         }
 
         let password = password.to_owned();
-        let _turn = self.turn(Some(&hash), None, || Presence::Waiting).await;
+        let _turn = self.turn(Some(&hash), &mut Waiter::member()).await;
         glommio::executor().spawn_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
@@ -350,18 +314,17 @@ impl Credentials {
     }
 
     /// Verifies a password. If it is wrong, returns a rejection, which the caller must pass to [`Caller::reject`]. Then
-    /// the sender of the request is known, unless the client has left or the user has changed in the meantime.
+    /// the sender of the request is known, unless the user has changed in the meantime.
     ///
     /// # Errors
-    /// Too many passwords are waiting.
+    /// The client has left.
     pub async fn verify(
         &self,
         node: &RefCell<Node>,
-        address: Option<IpAddr>,
-        presence: impl Fn() -> Presence,
+        mut waiter: Waiter,
         plan: VerifyPlan,
-    ) -> Result<Option<Rejection>, TooManyWaiting> {
-        let Some(turn) = self.turn(plan.hash.as_deref(), address, presence).await? else { return Ok(None) };
+    ) -> Result<Option<Rejection>, Abandoned> {
+        let turn = self.turn(plan.hash.as_deref(), &mut waiter).await;
         let VerifyPlan { api, fingerprint, version, user, password, hash, .. } = plan;
         {
             // A request before this one may have had the same credentials, or the user was changed.
@@ -372,6 +335,7 @@ impl Credentials {
                 return Ok(None);
             }
         }
+        let turn = turn?;
         let hash = hash.filter(|hash| self.cost_of(hash).is_some());
         let verifying = glommio::executor().spawn_blocking(move || {
             let is_correct = bcrypt::verify(password, hash.as_deref().unwrap_or(UNKNOWN_USER_HASH)).unwrap_or(false);
@@ -389,9 +353,9 @@ impl Credentials {
     ///
     /// # Errors
     /// See [`Credentials::hash`].
-    pub async fn hash_for(&self, address: Option<IpAddr>, plan: HashPlan) -> io::Result<(Fingerprint, String)> {
+    pub async fn hash_for(&self, waiter: Waiter, plan: HashPlan) -> io::Result<(Fingerprint, String)> {
         let HashPlan { fingerprint, password } = plan;
-        Ok((fingerprint, self.hash(password, BCRYPT_COST, address).await?))
+        Ok((fingerprint, self.hash(password, BCRYPT_COST, waiter).await?))
     }
 }
 
@@ -446,7 +410,7 @@ mod tests {
         let mut passwords = VerifiedPasswords::default();
         let find =
             |passwords: &mut VerifiedPasswords, number| passwords.find(&fingerprint(number), 0, |_| None).is_some();
-        for number in 0..10 * GENERATION_MAX as u64 {
+        for number in 0..3 * GENERATION_MAX as u64 {
             passwords.insert(fingerprint(number), verified());
             assert!(find(&mut passwords, 0), "used after {number}");
             assert!(passwords.young.len() + passwords.old.len() <= 2 * GENERATION_MAX);

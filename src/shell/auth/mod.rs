@@ -7,3 +7,4 @@ pub mod history_access;
 pub mod identity;
 pub mod passwords;
 pub mod tokens;
+pub mod waiter;

@@ -6,19 +6,19 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use ringd_storage::ids::{AuthRevision, UnixNanos};
 use ringd_storage::payload::v3_auth::By;
 
-use super::credentials::{Credentials, Fingerprint, Presence};
+use super::credentials::{Credentials, Fingerprint, GENERATION_MAX};
 use super::tokens::Keys;
-use crate::shell::net::turns::TooManyWaiting;
+use super::waiter::{Abandoned, Waiter};
+use crate::shell::net::turns::Turns;
 
-/// Maximum number of passwords in each of the two generations of [`KnownPasswords`].
-const GENERATION_MAX: usize = 2048;
+/// Number of tokens that are signed at the same time. The other threads for blocking work remain for snapshots.
+const SIGNED_AT_ONCE: usize = 2;
 
 pub enum PasswordTask {
     /// Hashes a new password.
@@ -84,6 +84,7 @@ pub struct Passwords {
     credentials: Rc<Credentials>,
     cost: u32,
     known: RefCell<KnownPasswords>,
+    signatures: Turns,
 }
 
 impl Passwords {
@@ -91,29 +92,24 @@ impl Passwords {
     #[must_use]
     pub fn new(credentials: Rc<Credentials>, cost: u32) -> Self {
         credentials.configured_cost.set(cost);
-        Self { credentials, cost, known: RefCell::default() }
+        Self { credentials, cost, known: RefCell::default(), signatures: Turns::new(SIGNED_AT_ONCE) }
     }
 
-    /// Waits for a turn to use bcrypt, unless the password is remembered, and runs the task. If the client has left by
-    /// then, its password isn't verified, and the result is `TooManyWaiting`.
-    pub async fn run(
-        &self,
-        task: PasswordTask,
-        from: Option<IpAddr>,
-        presence: impl Fn() -> Presence,
-    ) -> Result<PasswordResult, TooManyWaiting> {
+    /// Waits for a turn to use bcrypt, unless the password is remembered, and runs the task.
+    pub async fn run(&self, task: PasswordTask, mut waiter: Waiter) -> Result<PasswordResult, Abandoned> {
         let (password, hash, token) = match task {
             PasswordTask::Hash(password) => {
-                let hash = self.credentials.hash(password, self.cost, from).await;
-                return hash.map(PasswordResult::Hashed).map_err(|_| TooManyWaiting);
+                let hash = self.credentials.hash(password, self.cost, waiter).await;
+                return hash.map(PasswordResult::Hashed).map_err(|_| Abandoned);
             }
             PasswordTask::Verify { password, hash, token } => (password, hash, token),
         };
-        let is_correct = self.is_correct(password, hash.as_deref(), from, presence).await.ok_or(TooManyWaiting)?;
+        let is_correct = self.is_correct(password, hash.as_deref(), &mut waiter).await?;
         let Some(hash) = hash.filter(|_| is_correct) else { return Ok(PasswordResult::Wrong) };
         let Some(TokenRequest { keys, user, revision, now }) = token else {
             return Ok(PasswordResult::Correct { hash, token: None });
         };
+        let _turn = waiter.turn(&self.signatures).await?;
         let sign = move || keys.sign(By { user: &user, revision }, now);
         Ok(match glommio::executor().spawn_blocking(sign).await {
             Ok(token) => PasswordResult::Correct { hash, token: Some(token) },
@@ -121,24 +117,17 @@ impl Passwords {
         })
     }
 
-    /// Returns `None` if too many tasks are waiting, or the client has left.
-    async fn is_correct(
-        &self,
-        password: String,
-        hash: Option<&str>,
-        from: Option<IpAddr>,
-        presence: impl Fn() -> Presence,
-    ) -> Option<bool> {
+    async fn is_correct(&self, password: String, hash: Option<&str>, waiter: &mut Waiter) -> Result<bool, Abandoned> {
         let hash = hash.filter(|hash| self.credentials.cost_of(hash).is_some());
         let fingerprint = hash.map(|hash| self.credentials.fingerprint(format!("{hash}\0{password}").as_bytes()));
         let is_known = || fingerprint.as_ref().is_some_and(|fingerprint| self.known.borrow_mut().has(fingerprint));
         if is_known() {
-            return Some(true);
+            return Ok(true);
         }
-        let turn = self.credentials.turn(hash, from, presence).await.ok()?;
+        let turn = self.credentials.turn(hash, waiter).await;
         if is_known() {
             // A task before this one had the same password.
-            return Some(true);
+            return Ok(true);
         }
         let _turn = turn?;
         // For a user that doesn't exist or is locked, a dummy hash with the configured cost is checked, so that the response takes
@@ -149,7 +138,7 @@ impl Passwords {
         if let Some(fingerprint) = fingerprint.filter(|_| is_correct) {
             self.known.borrow_mut().add(fingerprint);
         }
-        Some(is_correct)
+        Ok(is_correct)
     }
 }
 
@@ -157,7 +146,7 @@ impl Passwords {
 fn used_passwords_are_remembered() {
     let fingerprint = |number: u32| std::array::from_fn(|at| number.to_le_bytes().get(at).copied().unwrap_or(0));
     let mut known = KnownPasswords::default();
-    for number in 0..5 * GENERATION_MAX as u32 {
+    for number in 0..3 * GENERATION_MAX as u32 {
         known.add(fingerprint(number));
         assert!(known.has(&fingerprint(0)), "after {number}");
         assert!(known.young.len() + known.old.len() <= 2 * GENERATION_MAX + 1);

@@ -40,9 +40,7 @@ fn wrong_passwords_wait_in_a_queue_and_delay_no_other_call() {
     log_in(&client, "al");
     let duration = begun.elapsed();
     let statuses: Vec<GrpcStatus> = guesses.iter().map(GrpcCall::status).collect();
-    let count = |text: &str| statuses.iter().filter(|status| status.message.contains(text)).count();
-    let (wrong, refused) = (count("authentication failed"), count("too many requests"));
-    assert!(wrong > 0 && refused > 0 && wrong + refused == statuses.len(), "{statuses:?}");
+    assert!(statuses.iter().all(|status| status.message.contains("authentication failed")), "{statuses:?}");
     assert!(duration < begun.elapsed() / 2 + Duration::from_secs(1), "{duration:?} of {:?}", begun.elapsed());
     let serializable = RangeRequest { serializable: true, ..range_request("a", "") };
     client.call_with(&[("token", &token)], &serializable).expect("a response");

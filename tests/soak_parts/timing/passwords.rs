@@ -14,24 +14,15 @@ const SLOWDOWN_MAX: u32 = 40;
 const TRIES: u32 = 4;
 const TRIES_MAX: u32 = 60;
 
-/// The duration of a request by root. The request is repeated while the server refuses it, because too many passwords
-/// of this address wait for their verification.
+/// The duration of a request by root.
 fn log_in(instance: &Instance) -> Duration {
     let begun = Instant::now();
-    loop {
-        match send(instance.client_port, &["GET /v2/auth/users HTTP/1.1", "Host: x", ROOT], b"").status {
-            503 => std::thread::sleep(Duration::from_millis(20)),
-            status => {
-                assert_eq!(status, 200);
-                return begun.elapsed();
-            }
-        }
-    }
+    assert_eq!(send(instance.client_port, &["GET /v2/auth/users HTTP/1.1", "Host: x", ROOT], b"").status, 200);
+    begun.elapsed()
 }
 
 #[test]
 fn abandoned_logins_do_not_delay_others() {
-    // Over TLS, the server closes connections if more than 256 handshakes wait.
     const LOGINS: u32 = 250;
     let instance = Instance::with_flags(&[COSTLY_PASSWORDS]);
     let server = instance.start();

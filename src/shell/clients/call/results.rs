@@ -33,7 +33,7 @@ pub type FoundValues = Vec<(KeyValue, KeyValue)>;
 /// The result of a task that ran for a call.
 pub enum WorkResult {
     Password(PasswordResult),
-    /// Too many passwords wait for their verification.
+    /// A client that may have left has waited too long for the turn of its password.
     TooManyWaiting,
     /// The token of a login, which is valid when its log entry is applied.
     Token(String),

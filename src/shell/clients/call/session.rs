@@ -997,7 +997,9 @@ impl Session {
         let now = calls.front.now.get();
         let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&calls.stalled).copied();
         let starved = calls.starved.iter().filter_map(|one| if let Starved::Call(id) = one { Some(*id) } else { None });
-        let waits = |call: &Call| matches!(call.state.lifetime(), Lifetime::Blocked | Lifetime::Endless);
+        let waits = |call: &Call| {
+            call.presence.is_some() || matches!(call.state.lifetime(), Lifetime::Blocked | Lifetime::Endless)
+        };
         let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));
         for id in calls.writers.calls().chain(reading).chain(starved).chain(waiting).collect::<Vec<_>>() {
             if calls.get(id).is_some_and(|call| call.deadline.is_some_and(|deadline| deadline < now)) {

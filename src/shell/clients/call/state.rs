@@ -14,6 +14,7 @@ use crate::api::v3::rpc::Method;
 use crate::core::v3::KeyValue;
 use crate::core::v3::auth::Login;
 use crate::shell::auth::tokens::ShownToken;
+use crate::shell::auth::waiter::Presence;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
@@ -96,6 +97,8 @@ pub struct Call {
     pub token: Option<Rc<ShownToken>>,
     /// The user of the token or certificate. Set when the call's permissions are checked.
     pub login: Option<Rc<Login>>,
+    /// Keeps the place of a password task in its queue, until the call ends.
+    pub presence: Option<Presence>,
     /// The result of the last task that ran for the call.
     pub work: Option<Box<WorkResult>>,
     /// A JSON text or a compressed message that another thread converts, or an HTTP request that is incomplete or waits.

@@ -5,7 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use ringd_storage::payload::client::TraceId;
 
 use crate::config::LogClients;
 use crate::core::event::ClientToken;
-use crate::shell::auth::credentials::{Caller, Presence};
+use crate::shell::auth::credentials::Caller;
 use crate::shell::clients::call::results::Results;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::signature::{Sender, Signature};
@@ -81,16 +81,6 @@ impl ConnectionHandle {
     /// Whether the connection was accepted at a peer URL.
     pub fn is_peer(&self) -> bool {
         self.audience == Audience::Members
-    }
-
-    /// Whether the client still waits for a response.
-    #[must_use]
-    pub fn presence(conn: &Weak<Self>) -> Presence {
-        match conn.upgrade() {
-            Some(conn) if conn.has_sent_all.get() => Presence::Unknown,
-            Some(_) => Presence::Waiting,
-            None => Presence::Gone,
-        }
     }
 
     /// The slot and the generation, which identify the connection.

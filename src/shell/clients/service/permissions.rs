@@ -20,6 +20,7 @@ use crate::shell::auth::credentials::{Api, HashPlan, Sender, VerifyPlan};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::auth::passwords::PasswordTask;
 use crate::shell::auth::tokens::{ShownToken, Tokens};
+use crate::shell::auth::waiter::Waiter;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::results::WorkResult;
@@ -116,7 +117,7 @@ pub fn sign_root_request(calls: &Calls, head: &RequestHead<'_>) -> Bytes {
 /// clients of the v3 API have no other way to send a password. The token contains the password, so every member can verify it.
 /// Returns the token, or what the call has to wait for.
 pub fn log_in_as_v2_root(
-    calls: &Calls,
+    calls: &mut Calls,
     id: CallId,
     user: &str,
     password: &str,
@@ -186,25 +187,36 @@ pub fn check_watcher(calls: &mut Calls, id: CallId, watcher: WatcherId) -> Resul
     node.mvcc().watched(watcher).map_or(Ok(()), |range| check(calls, id, AccessRequest::Read(range)))
 }
 
-/// Starts a task for a password of the v3 API. The request is then served again.
-pub fn start_password_task(calls: &Calls, id: CallId, task: PasswordTask) -> Next {
-    let (passwords, from) = (Rc::clone(&calls.front.passwords), calls.conn.address.get());
+/// The client of a call, which waits for a password task until the call ends.
+fn waiter(calls: &mut Calls, id: CallId) -> Waiter {
     let conn = Rc::downgrade(&calls.conn);
+    let is_half_closed = move || conn.upgrade().is_none_or(|conn| conn.has_sent_all.get());
+    let (waiter, presence) = Waiter::client(calls.conn.address.get(), is_half_closed);
+    if let Some(call) = calls.get(id) {
+        call.presence = Some(presence);
+    } else if let Some(http) = calls.transport.as_http1() {
+        http.presence = Some(presence);
+    }
+    waiter
+}
+
+/// Starts a task for a password of the v3 API. The request is then served again.
+pub fn start_password_task(calls: &mut Calls, id: CallId, task: PasswordTask) -> Next {
+    let (passwords, waiter) = (Rc::clone(&calls.front.passwords), waiter(calls, id));
     calls.start_work(id, async move {
-        let result = passwords.run(task, from, || ConnectionHandle::presence(&conn)).await;
+        let result = passwords.run(task, waiter).await;
         result.map_or(WorkResult::TooManyWaiting, WorkResult::Password)
     });
     Next::AfterWork
 }
 
 /// Starts to verify the password that comes with a request, which is then served again.
-pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
-    let (front, from) = (calls.front, calls.conn.address.get());
+pub fn verify_password(calls: &mut Calls, id: CallId, plan: VerifyPlan) -> Next {
+    let (front, from, waiter) = (calls.front, calls.conn.address.get(), waiter(calls, id));
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
-        let presence = || ConnectionHandle::presence(&conn);
         let user = plan.user_at_stake().map(str::to_owned);
-        let verified = front.access.credentials.verify(&front.member.node, from, presence, plan).await;
+        let verified = front.access.credentials.verify(&front.member.node, waiter, plan).await;
         if let (Ok(Some(_)), Some(user)) = (&verified, user) {
             front.failed_logins.log(&front.member.node.borrow(), &user, from);
         }
@@ -220,11 +232,11 @@ pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
 }
 
 /// Starts to hash a password for a user of the v2 API. The request is then served again.
-pub fn hash_password(calls: &Calls, id: CallId, plan: HashPlan) -> Next {
-    let (front, from) = (calls.front, calls.conn.address.get());
+pub fn hash_password(calls: &mut Calls, id: CallId, plan: HashPlan) -> Next {
+    let (front, waiter) = (calls.front, waiter(calls, id));
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
-        let Ok(hash) = front.access.credentials.hash_for(from, plan).await else { return WorkResult::TooManyWaiting };
+        let Ok(hash) = front.access.credentials.hash_for(waiter, plan).await else { return WorkResult::TooManyWaiting };
         if let Some(conn) = conn.upgrade() {
             conn.caller.keep_hash(hash);
         }

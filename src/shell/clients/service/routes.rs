@@ -193,7 +193,7 @@ fn check_and_serve(
 
 /// Returns how a request continues, unless its client has what the route requires.
 fn check_permission(
-    calls: &Calls,
+    calls: &mut Calls,
     call: &HttpCall<'_>,
     route: &Route<'_>,
     requires: Requirement<'_>,

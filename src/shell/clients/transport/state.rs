@@ -1,6 +1,7 @@
 //! The protocol of a connection, which stores its calls. The methods hide the differences between HTTP/1 and HTTP/2.
 
 use crate::api::v3::rpc::Method;
+use crate::shell::auth::waiter::Presence;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::state::{Attempt, Call};
 use crate::shell::memory::requests::RequestMemory;
@@ -33,6 +34,8 @@ pub struct Http1Connection {
     last_id: u32,
     /// Set if the next request in the input was already tried.
     pub attempt: Option<Attempt>,
+    /// Like [`Call::presence`], for a request that has no call yet.
+    pub presence: Option<Presence>,
     /// The current call can continue when data was sent.
     needs_room: bool,
     /// No further request is served before the writes in progress were answered.

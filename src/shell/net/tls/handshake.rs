@@ -1,8 +1,8 @@
 //! TLS handshakes on accepted and outgoing connections.
 //!
 //! 1. Cryptographic operations run on the thread in `worker.rs`. The event loop only transfers the data.
-//! 2. A handshake has a time limit ([`HANDSHAKE_LIMIT`]), and its connection counts for the connection limit. If a port
-//!    also accepts connections without TLS, a client may be idle before its first byte.
+//! 2. A handshake has time limits ([`ACCEPT_LIMIT`], [`PROMPT_LIMIT`]), and its connection counts for the connection limit. If a
+//!    port also accepts connections without TLS, a client may be idle before its first byte.
 //! 3. Clients can't delay members, because the connections of members have a thread of their own.
 //! 4. Rejected connections are logged with etcd's messages. The rate is limited, so that clients can't fill the disk.
 
@@ -24,7 +24,10 @@ use crate::shell::net::{resolve, transfer};
 use crate::wire::certificate::CertificateRejection;
 use crate::wire::tls::{PLAIN_HTTP, TlsSession, begins_handshake, words};
 
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit for an accepted handshake, which may wait behind those of a whole fleet. gRPC's servers have the same limit.
+const ACCEPT_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for an outgoing handshake, and for each part of a client's hello.
+const PROMPT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Why a handshake has failed.
 enum HandshakeFailure {
@@ -49,12 +52,14 @@ async fn perform(
 ) -> Result<TlsSession, HandshakeFailure> {
     // Only an accepted connection begins with received bytes, which are the client's hello.
     let mut is_hello = !bytes.is_empty();
+    let mut has_sent = false;
     loop {
         let mut digested = Ok(());
         if !bytes.is_empty() {
             (session, digested) = worker.digest(socket, is_hello, session, bytes).await?;
             is_hello = false;
         }
+        has_sent |= !session.outgoing().is_empty();
         let sent = send_outgoing(socket, &mut session).await;
         if let Err(error) = digested {
             return Err(HandshakeFailure::Tls(error, session.server_name().to_owned()));
@@ -63,11 +68,16 @@ async fn perform(
         if !session.is_handshaking() {
             return Ok(session);
         }
-        bytes = Vec::new();
-        if transfer::receive(socket, &mut bytes).await? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF").into());
-        }
+        bytes = if has_sent { receive(socket).await? } else { limited(PROMPT_LIMIT, receive(socket)).await? };
     }
+}
+
+async fn receive(socket: &mut Socket) -> Result<Vec<u8>, HandshakeFailure> {
+    let mut bytes = Vec::new();
+    if transfer::receive(socket, &mut bytes).await? == 0 {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF").into());
+    }
+    Ok(bytes)
 }
 
 async fn send_outgoing(socket: &mut Socket, session: &mut TlsSession) -> io::Result<()> {
@@ -99,10 +109,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
     let remote = socket.remote();
 
     let work = async {
-        let mut bytes = Vec::new();
-        if transfer::receive(&mut socket, &mut bytes).await? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF").into());
-        }
+        let bytes = limited(PROMPT_LIMIT, receive(&mut socket)).await?;
         if begins_handshake(&bytes) == Some(false) {
             if bytes[0].is_ascii_uppercase() {
                 transfer::send(&mut socket, PLAIN_HTTP).await?;
@@ -125,7 +132,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
         Ok(session)
     };
 
-    let failure = match limited(work).await {
+    let failure = match limited(ACCEPT_LIMIT, work).await {
         Ok(session) => {
             let user = session.peer_certificates().first().filter(|_| tls.names_users());
             let user = user.and_then(ringd_trust::common_name).map(Rc::from);
@@ -173,16 +180,19 @@ pub async fn dial(tls: &TlsContext, url: &Url, mut socket: Socket) -> io::Result
     let config = tls.client().await?;
     let failed = |error: &Error| io::Error::new(io::ErrorKind::InvalidData, words(error, false));
     let session = TlsSession::dial(Arc::clone(&config), url.host()).map_err(|error| failed(&error))?;
-    match limited(perform(tls.worker(), &mut socket, session, Vec::new())).await {
+    match limited(PROMPT_LIMIT, perform(tls.worker(), &mut socket, session, Vec::new())).await {
         Ok(session) => Ok(Stream::secured(TlsStream::new(socket, session, false, None))),
         Err(HandshakeFailure::Io(error)) => Err(error),
         Err(HandshakeFailure::Tls(error, _)) => Err(failed(&error)),
     }
 }
 
-async fn limited<T>(work: impl Future<Output = Result<T, HandshakeFailure>>) -> Result<T, HandshakeFailure> {
+async fn limited<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, HandshakeFailure>>,
+) -> Result<T, HandshakeFailure> {
     let timeout = async {
-        glommio::timer::Timer::new(HANDSHAKE_LIMIT).await;
+        glommio::timer::Timer::new(limit).await;
         Err(HandshakeFailure::Io(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")))
     };
     futures_lite::future::or(work, timeout).await

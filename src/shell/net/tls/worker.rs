@@ -1,24 +1,26 @@
 //! The thread for the cryptographic operations of handshakes, which take 0.1 to 1 ms.
 //!
 //! Client addresses take turns ([`Turns`]). An operation is skipped if its task was dropped in the meantime, or if it
-//! is for the first message of a client that has left.
+//! is for the first message of a client that has left. Later messages have their own queue, so that handshakes in progress
+//! don't wait for a crowd of new ones.
 
 use std::cell::OnceCell;
+use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
+use std::task::Poll;
 
 use futures_channel::oneshot;
+use futures_lite::future::or;
 use rustls::Error;
 
 use crate::shell::net::socket::Socket;
 use crate::shell::net::turns::Turns;
 use crate::wire::tls::TlsSession;
 
-/// Number of operations that are passed to the thread at once, so that the next one is available when the first ends.
+/// Number of operations of each queue that are passed to the thread at once, so that the next one is available when the first ends.
 const AT_ONCE: usize = 2;
-/// Maximum number of waiting operations. Together they take at most a second, even with large keys.
-const WAITING_MAX: usize = 256;
 
 /// Received data for a session, and the channel for the result.
 struct HandshakeJob {
@@ -30,12 +32,13 @@ struct HandshakeJob {
 /// Runs the cryptographic operations of handshakes. The thread is started for the first handshake.
 pub struct HandshakeWorker {
     jobs: OnceCell<mpsc::Sender<HandshakeJob>>,
-    turns: Turns,
+    hellos: Turns,
+    later_messages: Turns,
 }
 
 impl Default for HandshakeWorker {
     fn default() -> Self {
-        Self { jobs: OnceCell::new(), turns: Turns::new(AT_ONCE, WAITING_MAX) }
+        Self { jobs: OnceCell::new(), hellos: Turns::new(AT_ONCE), later_messages: Turns::new(AT_ONCE) }
     }
 }
 
@@ -51,11 +54,15 @@ impl HandshakeWorker {
         bytes: Vec<u8>,
     ) -> io::Result<(TlsSession, Result<(), Error>)> {
         let gone = || io::Error::other("the thread for handshakes is gone");
-        let rejected = |_| io::Error::other("too many TLS handshakes are waiting");
-        let _turn = self.turns.take(socket.remote().map(|remote| remote.ip())).await.map_err(rejected)?;
-        if is_hello && socket.has_left() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF"));
-        }
+        let address = socket.remote().map(|remote| remote.ip());
+        let _turn = if is_hello {
+            let left = poll_fn(|context| if socket.poll_end(context) { Poll::Ready(None) } else { Poll::Pending });
+            let turn = or(left, async { Some(self.hellos.take(address).await) }).await;
+            // The event loop may not have seen the end yet.
+            turn.filter(|_| !socket.has_left()).ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "EOF"))?
+        } else {
+            self.later_messages.take(address).await
+        };
         let (done, back) = oneshot::channel();
         if self.jobs.get().is_none() {
             let (sender, jobs) = mpsc::channel();

@@ -32,8 +32,9 @@ use crate::shell::net::turns::Turns;
 use crate::wire::http_body::BodyError;
 use crate::wire::http_response::{JSON, append_response_bytes};
 
-/// Number of requests that wait for the thread. Each has a copy of its values.
-const WAITING_MAX: usize = 8;
+/// Number of requests that wait for the thread. Each has a copy of its values. An address may take half of the places that
+/// the others leave.
+const WAITING_MAX: usize = 16;
 
 /// A body in JSON, or the status and the message of an error.
 type Response = Result<String, (u16, &'static str)>;
@@ -46,13 +47,16 @@ pub struct Decoder {
 
 impl Default for Decoder {
     fn default() -> Self {
-        Self { turns: Turns::new(1, WAITING_MAX), thread: OnceCell::new() }
+        Self { turns: Turns::new(1), thread: OnceCell::new() }
     }
 }
 
 impl Decoder {
     async fn run(&self, from: Option<IpAddr>, work: impl FnOnce() -> Response + Send + 'static) -> Response {
-        let _turn = self.turns.take(from).await.map_err(|_| (429, "too many values are being decoded: try again"))?;
+        if self.turns.waiting() + self.turns.waiting_from(from) >= WAITING_MAX {
+            return Err((429, "too many values are being decoded: try again"));
+        }
+        let _turn = self.turns.take(from).await;
         let thread = match self.thread.get() {
             Some(thread) => thread,
             None => {
