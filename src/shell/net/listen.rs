@@ -18,8 +18,8 @@ use super::tls::files::TlsContext;
 use crate::config::url::{ListenAddress, Url};
 use crate::shell::host::clock;
 
-/// Maximum number of connections that wait to be accepted. The kernel reduces this to `net.core.somaxconn`.
-const BACKLOG: i32 = 4096;
+/// Maximum number of connections that wait to be accepted. The kernel reduces this to `net.core.somaxconn`, which etcd uses, too.
+const BACKLOG: i32 = i32::MAX;
 /// Number of attempts to open a port that is in use, because the previous process may still be ending.
 const BIND_TRIES: u32 = 100;
 /// Pause between these attempts, which take five seconds in total.

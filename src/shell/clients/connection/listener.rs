@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_lite::AsyncWrite as _;
 use futures_lite::future::or;
+use glommio::timer::Timer;
 
 use super::pre_start::PreStart;
 use crate::metrics;
@@ -30,6 +31,8 @@ const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
 /// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect. As many
 /// TLS handshakes of each listener continue.
 const SHORT_OF_MEMORY_MAX: usize = 64;
+/// How often a full listener checks before the start whether a connection has ended.
+const RECHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// How many connections a listener may have at the same time.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +70,11 @@ pub async fn accept(
             glommio::executor().yield_now().await;
         }
 
+        // As with etcd, further clients wait in the kernel's backlog until the member has started.
+        while pre_start.engine().is_none() && Rc::weak_count(&open) >= limits.open.min(pre_start.connections_max) {
+            Timer::new(RECHECK_EVERY).await;
+        }
+
         let stopped = async {
             pre_start.opened().await.front.wait_for_stop().await;
             None
@@ -78,11 +86,8 @@ pub async fn accept(
             return;
         }
 
-        let open_max = match front {
-            None => limits.open.min(pre_start.connections_max),
-            Some(_) if audience != Audience::Members && is_short(&pre_start) => limits.open.min(SHORT_OF_MEMORY_MAX),
-            Some(_) => limits.open,
-        };
+        let is_restricted = audience != Audience::Members && is_short(&pre_start);
+        let open_max = if is_restricted { limits.open.min(SHORT_OF_MEMORY_MAX) } else { limits.open };
         if Rc::weak_count(&open) >= open_max && !front.is_some_and(|front| close_idle_peer(front, audience)) {
             if let Some(front) = front {
                 metrics::add(&front.member.metrics.turned_away, 1);

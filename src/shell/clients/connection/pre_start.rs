@@ -60,7 +60,7 @@ pub struct PreStart {
     /// Whether the data directory belongs to etcd. Other members then get no version, with which an etcd leader might raise
     /// that of the cluster beyond what the replaced etcd supports.
     pub(crate) replaces_etcd: Cell<bool>,
-    /// The limit of each listener before the start, which leaves the memory for the data.
+    /// Number of connections that each listener accepts before the start, which leaves the memory for the data.
     pub(crate) connections_max: usize,
 }
 
