@@ -35,7 +35,6 @@ impl Case {
     }
 }
 
-/// A connection has at most 10,000 streams.
 pub const CASES: &[Case] = &[
     Case::of_member("new watches on a stream", 5000, new_watches),
     Case::of_member("cancelled watches", 5000, cancelled_watches),

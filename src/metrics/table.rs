@@ -624,7 +624,11 @@ const TABLE: &[MetricRow] = &[
         "Bytes of events that slow watchers have not received yet, counted for each watcher.",
         Gauge(|_, s| float(s.mailbox_bytes)),
     ),
-    ("ringd_watches_bytes", "Bytes of v3 watches, locks and observers.", Gauge(|_, s| float(s.watches_bytes))),
+    (
+        "ringd_watches_bytes",
+        "Bytes of v3 watches, locks, observers and their streams.",
+        Gauge(|_, s| float(s.watches_bytes)),
+    ),
     ("ringd_writes_pending_bytes", "Bytes of writes in progress.", Gauge(|_, s| float(s.writes_pending_bytes))),
     (
         "ringd_writes_refused_total",

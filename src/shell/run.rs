@@ -291,7 +291,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     if let Some(files) = trial {
         disk.mirror.start(files)?;
     }
-    let limits = MemoryLimits::new(memory.ceilings, memory.size);
+    let limits = MemoryLimits::new(memory.ceilings, memory.watches, memory.size);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
     member.index_thread.start(&member.index)?;
     if config.metrics_extensive {
@@ -639,7 +639,7 @@ mod tests {
             let wal_dir = directory.wal().clone();
             let disk = Disk::new(log, directory, None).unwrap();
             let values = ValueFiles::new(opened.files);
-            let limits = MemoryLimits::new(memory.ceilings, memory.size);
+            let limits = MemoryLimits::new(memory.ceilings, memory.watches, memory.size);
             let member = LocalMember::new(opened.node, disk, values, limits, config.election_timeout);
             spawn_member_tasks(&member, opened.identity, &wal_dir);
             member.turn();

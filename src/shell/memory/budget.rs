@@ -16,6 +16,8 @@ use crate::shell::memory::size::MemorySize;
 const UNKNOWN_BYTES: u64 = 8 << 30;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
+/// Lower bound for [`MemoryBudget::watches`].
+const WATCHES_BYTES_MIN: u64 = 32 << 20;
 /// The limits of proxies without flags for them, which are the defaults of members. A proxy has no data, writes or log.
 const PROXY_CEILINGS: Ceilings =
     Ceilings { quota: 0, writes_pending: 0, bodies: 256 << 20, log: 0, answers: 256 << 20 };
@@ -28,6 +30,8 @@ pub struct MemoryBudget {
     pub history: u64,
     /// Size of the log after which a snapshot is due, because values can only leave the memory when a snapshot contains them.
     pub snapshot: u64,
+    /// The limit for watches, locks, observers and streams: a quarter of the memory, or twice `--ringd-bodies-bytes` if that is set.
+    pub watches: u64,
     pub size: MemorySize,
     pub ceilings: Ceilings,
 }
@@ -87,8 +91,10 @@ impl MemoryBudget {
         let share = |name: FlagName, setting: u64, part: u64| {
             if is_set(name) { setting } else { setting.min((total / part).max(1)) }
         };
+        let watches = if is_set(flag!("ringd-bodies-bytes")) { ceilings.bodies.saturating_mul(2) } else { total / 4 };
         Self {
             size,
+            watches: watches.max(WATCHES_BYTES_MIN),
             history: share(flag!("ringd-history-bytes"), history, 8),
             snapshot: (total / 32).max(SNAPSHOT_BYTES_MIN),
             ceilings: Ceilings {
@@ -117,6 +123,8 @@ mod tests {
         assert_eq!(MemoryBudget::of(size(64 << 30), &ceilings, 64 << 20, |_| false).ceilings, ceilings);
         let small = MemoryBudget::of(size(1 << 30), &ceilings, 64 << 20, |name| name.as_str() == "ringd-answers-bytes");
         assert_eq!(MemoryBudget::of(size(64 << 20), &ceilings, 64 << 20, |_| false).history, 8 << 20);
+        assert_eq!(MemoryBudget::of(size(64 << 30), &ceilings, 0, |_| false).watches, 16 << 30);
+        assert_eq!(MemoryBudget::of(size(64 << 30), &ceilings, 0, |_| true).watches, 512 << 20);
         let expected = Ceilings { writes_pending: 64 << 20, log: 16 << 20, bodies: 128 << 20, ..ceilings };
         assert_eq!((small.ceilings, small.snapshot, small.history), (expected, 32 << 20, 64 << 20));
         assert_eq!(MemoryBudget::of(size(64 << 20), &ceilings, 64 << 20, |_| false).ceilings.log, 1 << 20);

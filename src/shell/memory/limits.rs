@@ -69,13 +69,14 @@ pub struct MemoryLimits {
     pub responses: Rc<Pool>,
     /// The pool for the events in mailboxes.
     pub events: Rc<Total>,
-    /// The pool for watches, locks and observers.
+    /// The pool for watches, locks, observers and streams.
     pub watches: Rc<Total>,
+    pub watches_bytes_max: u64,
 }
 
 impl MemoryLimits {
     #[must_use]
-    pub fn new(ceilings: Ceilings, size: MemorySize) -> Self {
+    pub fn new(ceilings: Ceilings, watches_bytes_max: u64, size: MemorySize) -> Self {
         Self {
             bodies: Pool::new(ceilings.bodies),
             responses: Pool::new(ceilings.answers),
@@ -83,6 +84,7 @@ impl MemoryLimits {
             process: ProcessMemory::new(size),
             warnings: MemoryWarnings::default(),
             watches: Rc::default(),
+            watches_bytes_max,
             events: Rc::default(),
         }
     }

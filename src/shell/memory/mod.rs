@@ -10,7 +10,7 @@
 //! |---|---|---|---|---|
 //! | `bodies` | incomplete and waiting [`requests`] | `--ringd-bodies-bytes` | connections wait ([`pool`]) | `ringd_bodies_bytes` |
 //! | `responses` | the buffers of [`responses`] | `--ringd-answers-bytes` | calls wait ([`pool`]) | `ringd_answers_bytes` |
-//! | `watches` | [`watches`], locks and observers | [`watches::pool_bytes`] | new ones are rejected | `ringd_watches_bytes` |
+//! | `watches` | [`watches`], locks, observers and streams | [`MemoryBudget::watches`](budget::MemoryBudget::watches) | new ones are rejected | `ringd_watches_bytes` |
 //! | `events` | events of the v2 API in mailboxes | for each mailbox | its watch ends | `ringd_watch_waiting_bytes` |
 //!
 //! A [`proxy`] has the same pool for requests.

@@ -1,4 +1,4 @@
-//! The pool for watches, locks and observers, and a connection's account with it.
+//! The pool for watches, locks, observers and HTTP/2 streams, and a connection's account with it.
 //!
 //! These calls can last for days, so they don't share a pool with requests, and nothing waits for their memory.
 
@@ -8,15 +8,18 @@ use std::rc::Rc;
 use super::requests::FREE_BYTES;
 use super::reservation::{Account, LimitedAccount, NoRoom, Reservation, Total};
 
-/// The limit is at least this, which suffices for 100,000 watches.
-const POOL_BYTES_MIN: u64 = 32 << 20;
+/// The memory of an HTTP/2 stream with its call. Streams of `Watch` are the largest.
+const STREAM_BYTES: usize = 832;
+/// Number of streams of a connection that don't count, apart from those of `Watch`. So reads, writes and renewals work while
+/// watches fill the pool.
+const FREE_STREAMS: usize = 10_000;
 
 pub type WatchMemory = Reservation<WatchAccount>;
 
-/// The limit for all watches, if that for requests is `bodies_bytes`.
-#[must_use]
-pub fn pool_bytes(bodies_bytes: u64) -> u64 {
-    bodies_bytes.saturating_mul(2).max(POOL_BYTES_MIN)
+/// The memory of an HTTP/2 stream, until this value is dropped.
+pub enum StreamMemory {
+    Free { _place: Rc<()> },
+    Counted { _memory: WatchMemory },
 }
 
 /// The watches of one connection.
@@ -24,11 +27,22 @@ pub struct WatchAccount {
     pool: Rc<Total>,
     pool_bytes_max: u64,
     bytes: Cell<usize>,
+    /// Each stream that doesn't count has a reference.
+    free_streams: Rc<()>,
 }
 
 impl WatchAccount {
     pub fn new(pool: &Rc<Total>, pool_bytes_max: u64) -> Rc<Self> {
-        Rc::new(Self { pool: Rc::clone(pool), pool_bytes_max, bytes: Cell::new(0) })
+        Rc::new(Self { pool: Rc::clone(pool), pool_bytes_max, bytes: Cell::new(0), free_streams: Rc::default() })
+    }
+
+    /// Reserves the memory of a new stream, if the limit permits it.
+    #[inline]
+    pub fn reserve_stream(self: &Rc<Self>, is_for_watches: bool) -> Result<StreamMemory, NoRoom> {
+        if is_for_watches || Rc::strong_count(&self.free_streams) > FREE_STREAMS {
+            return Ok(StreamMemory::Counted { _memory: Reservation::try_new(self, STREAM_BYTES)? });
+        }
+        Ok(StreamMemory::Free { _place: Rc::clone(&self.free_streams) })
     }
 
     /// The sum of the reservations.
@@ -67,4 +81,18 @@ fn a_full_pool_still_permits_a_few_watches_for_each_connection() {
     drop(all);
     assert_eq!(few.try_resize(FREE_BYTES + 1), Ok(()));
     assert_eq!(pool.bytes(), FREE_BYTES as u64 + 1);
+}
+
+#[test]
+fn a_full_pool_still_permits_many_streams_without_watches() {
+    let account = WatchAccount::new(&Rc::default(), 1 << 20);
+    let reserve_all =
+        |is_for_watches| std::iter::from_fn(|| account.reserve_stream(is_for_watches).ok()).collect::<Vec<_>>();
+    let (of_watches, mut others) = (reserve_all(true), reserve_all(false));
+    assert_eq!((of_watches.len(), others.len()), ((1 << 20) / STREAM_BYTES, FREE_STREAMS));
+
+    others.pop();
+    assert_eq!(reserve_all(false).len(), 1);
+    drop(of_watches);
+    assert_eq!(reserve_all(false).len(), 1 + (1 << 20) / STREAM_BYTES);
 }

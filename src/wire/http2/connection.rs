@@ -2,7 +2,7 @@
 //! everything that only clients need.
 //!
 //! The events don't depend on how the received bytes are split into pieces. The memory for a peer is limited by
-//! [`STREAMS_MAX`], [`BLOCK_BYTES_MAX`], `head.rs` and `hpack.rs`, and unnecessary work by `budget.rs`.
+//! [`BLOCK_BYTES_MAX`], `head.rs`, `hpack.rs` and the number of streams, and unnecessary work by `budget.rs`.
 //!
 //! Received data is passed to the caller without a copy. The receive windows are opened without waiting for the caller,
 //! except for those of streams on connections that [`Http2Connection::held_back`] creates. A caller that stores data
@@ -19,7 +19,7 @@ use super::head::{HEADER_LIST_BYTES_MAX, HeadError, Http2Head};
 use super::hpack::{HpackDecoder, HpackEncoder, TableChange};
 use super::stream::{ClosedStreams, Http2Stream, StreamTable};
 
-/// Maximum number of open streams. Each watch can need one. With more requests, clients open another connection or wait.
+/// Maximum number of open streams of a client's side, and of a server from [`Http2Connection::new`].
 pub const STREAMS_MAX: usize = 10_000;
 /// Size of the receive windows of the connection and of each stream. It suffices for 1 Gbit/s with a round trip time of 8 ms.
 pub const WINDOW: u32 = 1 << 20;
@@ -145,10 +145,12 @@ impl<T: Default> Http2Connection<T> {
         Self::with_streams(STREAMS_MAX, second, out)
     }
 
-    /// Like [`Http2Connection::new`], with another maximum number of streams. Values above [`STREAMS_MAX`] are reduced.
+    /// Like [`Http2Connection::new`], with another maximum number of streams. At this limit, gRPC clients hold all further calls
+    /// back. So a server that counts the memory of its streams should set none, with `usize::MAX`.
     #[must_use]
     pub fn with_streams(streams_max: usize, second: u32, out: &mut Vec<u8>) -> Self {
-        let streams_max = streams_max.min(STREAMS_MAX);
+        // Some clients keep the setting in a signed number.
+        let streams_max = streams_max.min(i32::MAX as usize);
         push_settings(
             out,
             &[
@@ -636,6 +638,9 @@ impl<T: Default> Http2Connection<T> {
     }
 
     fn resize_windows(&mut self, initial: i64) -> Result<(), Http2Error> {
+        // The work grows with the number of streams.
+        (0..self.streams.len() / STREAMS_MAX).try_for_each(|_| self.spend(Cost::Settings))?;
+
         let difference = initial - self.peer_limits.initial;
         self.peer_limits.initial = initial;
         let mut is_too_large = false;

@@ -797,8 +797,8 @@ proptest! {
 }
 
 #[test]
-fn the_limit_for_streams_has_a_maximum() {
-    for (given, expected) in [(5, 5), (usize::MAX, STREAMS_MAX)] {
+fn the_limit_for_streams_is_announced() {
+    for (given, expected) in [(5, 5), (100_000, 100_000), (usize::MAX, i32::MAX)] {
         let mut out = Vec::new();
         let _server = Http2Connection::<()>::with_streams(given, 0, &mut out);
         let setting = [&[0, 3][..], &(expected as u32).to_be_bytes()].concat();

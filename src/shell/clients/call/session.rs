@@ -151,6 +151,7 @@ pub struct Session {
     auth_versions: Versions,
     /// The value of `LocalMember::differences` when the calls in progress began.
     differences: u64,
+    is_closed: bool,
 }
 
 impl Session {
@@ -168,6 +169,7 @@ impl Session {
             unpacking: 0,
             outcomes: Vec::new(),
             needs_leader: false,
+            is_closed: false,
             auth_versions: Versions::default(),
         }
     }
@@ -932,9 +934,11 @@ impl Session {
 
     /// Releases everything that belongs to the calls of a closed connection, in parts.
     pub fn close(&mut self) -> Step {
-        for id in self.calls.calls_where(|_| true) {
-            if let Some(call) = self.calls.get(id).map(std::mem::take) {
-                self.calls.forget(call);
+        if !std::mem::replace(&mut self.is_closed, true) {
+            for id in self.calls.calls_where(|_| true) {
+                if let Some(call) = self.calls.get(id).map(std::mem::take) {
+                    self.calls.forget(call);
+                }
             }
         }
         self.free_leftovers(&mut Slice::default())

@@ -23,6 +23,7 @@ use crate::shell::clients::service::v3::watch::Watches;
 use crate::shell::clients::transport::json::JsonResponse;
 use crate::shell::clients::transport::text::TextStream;
 use crate::shell::memory::requests::{KeptMessage, RequestMemory};
+use crate::shell::memory::watches::StreamMemory;
 use crate::shell::net::headers::CorsChoice;
 use crate::shell::net::listen::Audience;
 use crate::wire::grpc::{GrpcCall, Inbox};
@@ -77,6 +78,8 @@ impl<'a> HttpCall<'a> {
 #[derive(Default)]
 pub struct Call {
     pub format: ResponseFormat,
+    /// `None` with HTTP/1, which has one call at a time.
+    pub stream_memory: Option<StreamMemory>,
     /// An incomplete message of the client.
     pub inbox: Inbox,
     pub inbox_memory: Option<RequestMemory>,

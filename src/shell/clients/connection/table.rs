@@ -21,7 +21,7 @@ use crate::shell::memory::limits::MemoryLimits;
 use crate::shell::memory::pool::Share;
 use crate::shell::memory::requests::RequestAccount;
 use crate::shell::memory::responses::ResponseAccount;
-use crate::shell::memory::watches::{self, WatchAccount};
+use crate::shell::memory::watches::WatchAccount;
 use crate::shell::net::deadlines::Deadline;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::turns::ClientNetwork;
@@ -65,7 +65,7 @@ impl ConnectionHandle {
             audience,
             requests: RequestAccount::new(share(&memory.bodies), message_bytes_max),
             responses: ResponseAccount::new(share(&memory.responses)),
-            watches: WatchAccount::new(&memory.watches, watches::pool_bytes(memory.bodies.bytes_max())),
+            watches: WatchAccount::new(&memory.watches, memory.watches_bytes_max),
             results,
             waits_for_slot: Cell::new(false),
             caller: Caller::default(),
@@ -229,7 +229,7 @@ mod tests {
     fn a_panic_frees_the_slot_and_the_memory_shares() {
         let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
-        let memory = MemoryLimits::new(ceilings, MemorySize::UNLIMITED);
+        let memory = MemoryLimits::new(ceilings, 0, MemorySize::UNLIMITED);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);

@@ -8,6 +8,7 @@ use super::state::Transport;
 use super::steering::Steering;
 use super::text::TextStream;
 use crate::api::v3::rpc::{self, CallKind, Method};
+use crate::api::v3::status;
 use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
@@ -294,7 +295,10 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
     state.has_gzip |= grpc.has_gzip;
     let arrival = calls.early_arrival.unwrap_or(calls.front.now.get());
     let deadline = grpc.timeout.and_then(|timeout| arrival.checked_add(timeout));
+    let memory = calls.conn.watches.reserve_stream(matches!(method, Ok(Method::Watch))).ok();
+    let method = if memory.is_some() { method } else { Err(status::TOO_MANY_REQUESTS) };
     let Some(call) = calls.get(id) else { return };
+    call.stream_memory = memory;
     (call.deadline, call.needs_leader, call.token, call.is_from_go) = (deadline, grpc.needs_leader, token, is_from_go);
     if grpc.has_gzip {
         call.inbox = Inbox::new(true);
@@ -315,9 +319,13 @@ fn begin_text(session: &mut Session, state: &mut Http2State, id: StreamId, is_la
     state.steering.end_silence();
 
     let Transport::Http2(http) = &mut session.calls.transport else { return };
+    let Ok(memory) = session.calls.conn.watches.reserve_stream(false) else {
+        http.reset(id, ErrorCode::RefusedStream, out);
+        return;
+    };
     let text = TextStream::new(http.head(), is_last);
     if let Some(call) = http.kept(id) {
-        call.text = Some(Box::new(text));
+        (call.text, call.stream_memory) = (Some(Box::new(text)), Some(memory));
     }
     serve_text(session, id, out);
 }

@@ -337,7 +337,7 @@ mod tests {
         let slots: &'static LargeSlots = Box::leak(Box::<LargeSlots>::default());
         let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 };
-        let memory = MemoryLimits::new(ceilings, MemorySize::UNLIMITED);
+        let memory = MemoryLimits::new(ceilings, 0, MemorySize::UNLIMITED);
         let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         let mut taken: Vec<LargeSlot> = (0..SLOTS).filter_map(|_| slots.take(&open.conn)).collect();
         assert_eq!(taken.len(), SLOTS);

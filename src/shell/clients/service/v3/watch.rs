@@ -37,7 +37,7 @@ const PART_BYTES: usize = 32 << 10;
 /// Size of a watch in memory without its keys.
 const WATCH_BYTES: usize = 256;
 /// The reason why a watch isn't created while the pool for watches is full.
-const TOO_MANY_WATCHES: &str = "etcdserver: too many requests: cancel other watches, or raise --ringd-bodies-bytes, of which watches may take twice";
+const TOO_MANY_WATCHES: &str = "etcdserver: too many requests: cancel other watches, add memory, or set --ringd-bodies-bytes, of which watches may take twice";
 
 /// The watches on a stream of `Watch`.
 #[derive(Default)]
