@@ -101,6 +101,10 @@ pub struct Watching {
     pub all: HashMap<WatcherId, (CallId, i64), FixedState>,
     /// Watchers with new events.
     pub ready: VecDeque<WatcherId>,
+    /// Number of further requests of `Watch` that the connection may process in this step.
+    pub requests_left: usize,
+    /// Calls whose requests wait for the next step.
+    pub deferred: VecDeque<CallId>,
     /// Calls with a progress request.
     pub want_progress: Vec<CallId>,
     /// Calls whose permissions have to be checked again.

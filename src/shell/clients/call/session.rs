@@ -625,6 +625,7 @@ impl Session {
         }
 
         calls.check_permissions();
+        watch::begin_step(calls, out);
         let conn = Rc::clone(&calls.conn);
         if conn.results.has_news.replace(false) || !self.outcomes.is_empty() {
             self.outcomes.append(&mut conn.results.outcomes.borrow_mut());
@@ -862,7 +863,7 @@ impl Session {
             is_done = false;
         }
         self.calls.count_responses();
-        Step::done_if(is_done && self.untried == 0)
+        Step::done_if(is_done && self.untried == 0 && self.calls.watching.deferred.is_empty())
     }
 
     /// Continues the calls and watchers that wait for memory, as long as it is the connection's turn.

@@ -262,6 +262,9 @@ fn take_messages(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) ->
         if websocket.is_converting {
             return Progress::Wait { reads: input.len() < INPUT_BEHIND_MAX };
         }
+        if calls.watching.requests_left == 0 {
+            return Progress::Continue { reads: false };
+        }
         let mut unread = input.unread();
         let event = websocket.parser.next(&mut unread, out);
         let used = input.len() - unread.len();

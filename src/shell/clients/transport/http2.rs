@@ -205,7 +205,7 @@ fn take_frames(
     let front = session.calls.front;
     let second = front.second.get();
     while out.len() < OUT_HIGH_BYTES {
-        if slice.is_over() {
+        if slice.is_over() || session.calls.watching.requests_left == 0 {
             return Step::More;
         }
         state.is_paused = !session.calls.conn.requests.may_receive();

@@ -8,6 +8,7 @@
 //! 4. Between the fragments of a response, nothing else is sent on its stream, because clients append the next
 //!    response. Other streams continue in between.
 //! 5. Large events wait for the pool for responses. The lack of memory ends no watch.
+//! 6. The ready connections share [`ROUND_REQUESTS`], so that a fleet that creates its watches delays nobody for long.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,6 +26,7 @@ use crate::shell::clients::call::calls::{Calls, Starved};
 use crate::shell::clients::call::long::Wakeup;
 use crate::shell::clients::call::results::OnDamage;
 use crate::shell::clients::call::state::State;
+use crate::shell::clients::connection::ready;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::memory::requests::KeptMessage;
@@ -34,6 +36,11 @@ use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Size of the events that are read for a watcher before other watchers continue.
 const PART_BYTES: usize = 32 << 10;
+/// Number of requests that all connections process in a round of the engine. A time slice for each connection isn't enough,
+/// because another client waits for the slices of all.
+const ROUND_REQUESTS: usize = 2048;
+/// The bounds for the share of one connection.
+const STEP_REQUESTS: (usize, usize) = (2, 128);
 /// Size of a watch in memory without its keys.
 const WATCH_BYTES: usize = 256;
 /// The reason why a watch isn't created while the pool for watches is full.
@@ -59,7 +66,7 @@ pub struct Watches {
     unchecked_from: Option<i64>,
     /// The client has sent a progress request.
     wants_progress: bool,
-    /// Requests that wait for the end of a fragmented response, or until this member's state is current.
+    /// Requests that wait for the next step, for the end of a fragmented response, or until this member's state is current.
     waiting_requests: VecDeque<KeptMessage>,
 }
 
@@ -161,6 +168,16 @@ pub fn receive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>)
     step(calls, id, out, |stream| stream.receive(message));
 }
 
+/// Gives the connection its share of requests for a step, and processes those for which the last share didn't suffice.
+pub fn begin_step(calls: &mut Calls, out: &mut Vec<u8>) {
+    calls.watching.requests_left = (ROUND_REQUESTS / (ready::len() + 1)).clamp(STEP_REQUESTS.0, STEP_REQUESTS.1);
+    while calls.watching.requests_left > 0
+        && let Some(id) = calls.watching.deferred.pop_front()
+    {
+        step(calls, id, out, |stream| stream.process_waiting(false));
+    }
+}
+
 /// Processes the requests that have waited until this member's state was current.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     step(calls, id, out, |stream| stream.process_waiting(true));
@@ -213,6 +230,15 @@ impl WatchStream<'_> {
         };
         self.watches.waiting_requests.push_back(message);
         if is_next {
+            self.continue_later();
+        }
+    }
+
+    /// Schedules the first waiting request, for which [`Self::process`] has returned false.
+    fn continue_later(&mut self) {
+        if self.calls.watching.requests_left == 0 {
+            self.calls.watching.deferred.push_back(self.id);
+        } else {
             self.calls.readers.push(self.id);
         }
     }
@@ -226,13 +252,18 @@ impl WatchStream<'_> {
             if !self.process(&message, is_current) {
                 assert!(!is_current, "a current member decides about each request");
                 self.watches.waiting_requests.push_front(message);
-                return self.calls.readers.push(self.id);
+                return self.continue_later();
             }
         }
     }
 
-    /// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
+    /// Processes a request. Returns false if the connection has used its share, or if the request would be rejected, but this member
+    /// may not know the latest permissions.
     fn process(&mut self, message: &[u8], is_current: bool) -> bool {
+        if self.calls.watching.requests_left == 0 && !is_current {
+            return false;
+        }
+
         match watch::parse_request(message) {
             Ok(Some(WatchCommand::Create(wanted))) if wanted.request.start_revision < 0 => {
                 self.send_status(&WatchStatus::rejected(&status::COMPACTED.message));
@@ -257,6 +288,7 @@ impl WatchStream<'_> {
             Ok(None) => {}
             Err(status) => self.calls.reject(self.id, &status, self.out),
         }
+        self.calls.watching.requests_left = self.calls.watching.requests_left.saturating_sub(1);
         true
     }
 
