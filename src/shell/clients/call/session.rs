@@ -69,6 +69,8 @@ const SLOW_ROUND: Duration = Duration::from_millis(500);
 /// Number of compressed messages of a connection that are decompressed at the same time. The others wait, because the
 /// results stay in memory while the client doesn't read.
 const UNPACKED_AT_ONCE: usize = 4;
+/// A closed connection with more watchers frees them in its own task.
+const FREED_AT_ONCE: usize = 8;
 
 /// The time slice of a connection. The clock is read only if there is much to do.
 #[derive(Default)]
@@ -940,6 +942,9 @@ impl Session {
                 if let Some(call) = self.calls.get(id).map(std::mem::take) {
                     self.calls.forget(call);
                 }
+            }
+            if self.calls.watching.all.len() > FREED_AT_ONCE {
+                return Step::More;
             }
         }
         self.free_leftovers(&mut Slice::default())

@@ -44,7 +44,7 @@ use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
-use crate::shell::net::turns::ClientNetwork;
+use crate::shell::net::turns::{ClientNetwork, Turns};
 use crate::wire::http_response::REQUEST_TIMEOUT;
 
 /// How long connections are served before other tasks run.
@@ -284,12 +284,15 @@ pub struct Engine {
     connections: RefCell<Vec<Option<Box<Connection>>>>,
     /// The second of the last message about connections that were closed for lack of memory.
     evicted_in: Cell<Option<u32>>,
+    /// Closed connections free their calls one after the other, because other clients would wait for a time slice of each.
+    closings: Rc<Turns>,
 }
 
 impl Engine {
     #[must_use]
     pub fn new(front: &'static Frontend, serve_member: ServeMember) -> Rc<Self> {
-        Rc::new(Self { front, serve_member, connections: RefCell::default(), evicted_in: Cell::new(None) })
+        let closings = Rc::new(Turns::new(1));
+        Rc::new(Self { front, serve_member, connections: RefCell::default(), evicted_in: Cell::new(None), closings })
     }
 
     /// Adds a connection, on which `early` has arrived already. Its listener counts the references to `counted`.
@@ -467,14 +470,20 @@ impl Engine {
             lingers = false;
         }
 
-        if session.close().is_done() && !lingers {
+        let is_freed = session.close().is_done();
+        if is_freed && !lingers {
             return;
         }
+        let closings = Rc::clone(&self.closings);
         glommio::spawn_local(async move {
             let (_counted, entry) = (_counted, entry);
             let closing = async {
-                while session.close().is_more() {
+                if !is_freed {
+                    let _turn = closings.take(None).await;
                     glommio::executor().yield_now().await;
+                    while session.close().is_more() {
+                        glommio::executor().yield_now().await;
+                    }
                 }
                 drop(session);
                 entry.conn.release_memory();
