@@ -8,8 +8,8 @@ use super::status::{self, Code, Status};
 use crate::core::v3::check;
 use crate::core::v3::request::{Meaningless, Rules, read_delete, read_put, read_range, read_txn};
 
-/// The limit for all comparisons and operations of a transaction and its nested ones, as a multiple of the limit for a single
-/// list. etcd has no such limit, but nested lists could multiply until a request blocks all others.
+/// The limit for all comparisons and operations of a transaction and its nested ones is at least this multiple of the limit for a
+/// single list. etcd has no such limit, but nested lists could multiply until a request blocks all others.
 const NESTED_OPS_FACTOR: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,8 @@ pub fn delete_range(message: &[u8]) -> Result<Write<'_>, Status> {
 
 /// Reads a request of `KV.Txn`. `ops_max` limits the number of comparisons, and of operations in each branch.
 pub fn txn(message: &[u8], ops_max: usize) -> Result<Txn<'_>, Status> {
-    let mut left = ops_max.saturating_mul(NESTED_OPS_FACTOR);
+    // This suffices for all that etcd accepts with one level of nesting.
+    let mut left = ops_max.saturating_mul(ops_max.saturating_mul(2).max(NESTED_OPS_FACTOR));
     match checked(Write::Txn(read_txn::<ClientRules>(message, 0, &mut left)?), ops_max)? {
         Write::Txn(txn) => Ok(txn),
         _ => unreachable!("`checked` returns the given write"),

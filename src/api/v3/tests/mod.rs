@@ -388,17 +388,18 @@ fn nested_transactions_share_the_limit_of_operations() {
 }
 
 #[test]
-fn all_nested_transactions_together_have_32_times_the_limit_of_operations() {
-    // Each of `count` nested transactions has `count` operations.
-    let txn = |count: u8| {
-        let inner = |outer| {
-            let success = (0..count).map(|at| op(pb::RequestOpKind::RequestPut(pb_put(&[outer, at], b"")))).collect();
-            op(pb::RequestOpKind::RequestTxn(pb::TxnRequest { success, ..pb::TxnRequest::default() }))
-        };
-        let success = (0..count).map(inner).collect();
-        kv::txn(&pb::TxnRequest { success, ..pb::TxnRequest::default() }.encode_to_vec(), OPS_MAX).is_ok()
+fn nested_transactions_have_a_common_limit_that_one_level_cannot_reach() {
+    // Both branches have `count` operations on each level.
+    let is_accepted = |counts: &[usize]| {
+        let read = pb::RequestOpKind::RequestRange(pb::RangeRequest { key: b"k".to_vec(), ..Default::default() });
+        let nested = counts.iter().fold(read, |inner, &count| {
+            let branch = vec![op(inner); count];
+            pb::RequestOpKind::RequestTxn(pb::TxnRequest { success: branch.clone(), failure: branch, compare: vec![] })
+        });
+        let pb::RequestOpKind::RequestTxn(txn) = nested else { unreachable!("there is a level") };
+        kv::txn(&txn.encode_to_vec(), OPS_MAX).is_ok()
     };
-    assert_eq!([txn(63), txn(64)], [true, false]);
+    assert_eq!([&[64, 64][..], &[15, 15, 15], &[16, 16, 16]].map(is_accepted), [true, true, false]);
 }
 
 #[test]
