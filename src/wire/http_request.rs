@@ -30,8 +30,8 @@ use ringd_storage::payload::client::TraceId;
 use super::trace_context::read_trace_id;
 use crate::api::router::strip_authority;
 
-/// Maximum of [`Limits::headers_max`]. The parser needs 4 KiB of stack for this number of headers.
-pub const HEADERS_CAPACITY: usize = 128;
+/// Maximum of [`Limits::headers_max`]. The parser needs 32 KiB of stack for this number of headers.
+pub const HEADERS_CAPACITY: usize = 1024;
 
 /// Limits for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +48,8 @@ impl Limits {
     /// etcd accepts 1 MiB. The limit is lower because every connection can use this much memory before its client is known. The
     /// head contains the key of a v2 request, but even a key of 10 KiB would be unusual.
     pub const HEADER_BYTES_MAX: usize = 64 << 10;
-    /// Clients of etcd send fewer than ten headers, and a chain of proxies can add twenty.
-    pub const HEADERS_MAX: usize = 100;
+    /// Clients of etcd send fewer than ten headers, and a chain of proxies can add twenty. etcd limits only their size.
+    pub const HEADERS_MAX: usize = 1000;
     /// The maximum size of a form in Go's `ParseForm`, which etcd uses.
     pub const BODY_BYTES_MAX: u64 = 10 << 20;
 }

@@ -82,8 +82,8 @@ fn requests_over_http2_keep_all_headers() {
     assert_eq!(status_of("/", &[]), "404");
     assert!(status_of("/", &[("accept", "text/html")]).starts_with("30"));
 
-    let many = [("x-tag", "a"); 150];
-    assert_eq!(status_of("/version", &many[..90]), "200");
+    let many = [("x-tag", "a"); 1100];
+    assert_eq!(status_of("/version", &many[..900]), "200");
     assert_eq!(status_of("/version", &many), "431");
     client.call_with(&many, &put_request("a", "1")).expect("metadata is only limited by its size");
 }

@@ -11,6 +11,15 @@ use super::common::{FORM, start_with_users};
 use super::permissions::{ANN, NOBODY};
 
 #[test]
+fn a_request_may_have_hundreds_of_headers() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    let mut client = instance.connect();
+    client.send(format!("GET /v2/keys/ HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(900)));
+    assert_eq!(client.receive().status, 200);
+}
+
+#[test]
 fn malformed_requests_are_refused() {
     if translates_to_http2() {
         return;
