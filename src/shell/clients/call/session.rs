@@ -59,9 +59,9 @@ const CONVERTED_AT_ONCE_BYTES: usize = 16 << 10;
 /// If more response data than this waits for the client's HTTP/2 flow-control windows, the client's requests wait, too.
 /// Events of watches don't count, because a client that reads them slowly may use other streams of the connection.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
-/// Number of requests on long-lived streams that are accepted while more than [`UNREAD_BYTES_MAX`] waits, including
-/// events. Their responses have less than 100 bytes.
-const UNREAD_REQUESTS_MAX: usize = 50_000;
+/// Number of requests that are accepted on long-lived streams without a flow-control window, while more than [`UNREAD_BYTES_MAX`]
+/// waits, including events. Their responses have less than 100 bytes, and count in the pool for responses.
+const UNREAD_REQUESTS_MAX: usize = 1_000_000;
 /// Streams that require a leader end after this number of election timeouts without one, as in etcd.
 const LEADERLESS_TIMEOUTS: u32 = 3;
 /// Rounds that take longer are counted as slow. After this time, etcd asks the leader again.
@@ -136,8 +136,7 @@ pub struct Session {
     untried: usize,
     /// Some stalled calls wait until the client has read more. Until then, no call is served.
     is_unread: bool,
-    /// Number of messages received while more than [`UNREAD_BYTES_MAX`] bytes wait for the client. Only long-lived
-    /// streams are rejected because of it.
+    /// See [`UNREAD_REQUESTS_MAX`].
     unread_requests: usize,
     /// Compressed messages that wait until fewer than [`UNPACKED_AT_ONCE`] others are being decompressed.
     packed: VecDeque<(CallId, Vec<u8>)>,
@@ -339,9 +338,11 @@ impl Session {
             metrics::add(&calls.counts(method).received, 1);
         }
         let is_unread = calls.transport.waiting_bytes() > UNREAD_BYTES_MAX;
-        self.unread_requests = if is_unread { self.unread_requests + 1 } else { 0 };
+        // A client that pauses a watch still reads the responses to its renewals.
+        let is_blocked = is_unread && calls.room(id, out) == 0;
+        self.unread_requests = if is_unread { self.unread_requests + usize::from(is_blocked) } else { 0 };
         let method = match calls.state(id) {
-            Some(state) if state.is_long_lived() && self.unread_requests > UNREAD_REQUESTS_MAX => {
+            Some(state) if is_blocked && state.is_long_lived() && self.unread_requests > UNREAD_REQUESTS_MAX => {
                 return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             Some(State::Receiving(method)) => *method,
