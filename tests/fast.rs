@@ -56,6 +56,7 @@ pub mod limits {
     mod bodies;
     mod browsers;
     mod connections;
+    mod crowds;
     mod directories;
     mod http2;
     mod input;
