@@ -19,6 +19,8 @@ use crate::step::Step;
 /// TTLs are extended by a thousandth. The clock rates of two machines differ by less, because the kernel adjusts each rate by
 /// 500 ppm at most.
 const CLOCK_RATE_DIVISOR: u32 = 1000;
+/// The memory of a deadline in both trees. Deadlines arrive in ascending order, which leaves the nodes of the trees half empty.
+const DEADLINE_BYTES: u64 = 168;
 
 struct Timer {
     id: u32,
@@ -31,6 +33,8 @@ struct Timer {
 pub(super) struct ExpiryQueue {
     by_date: BTreeMap<NodeDeadline, Timer>,
     by_due_time: BTreeSet<(Duration, NodeDeadline)>,
+    /// The length of the trees, which a `const fn` can't ask for.
+    len: u64,
     /// The wall clock at the start of the process, plus the monotonic time since then, as of the last tick.
     clock: Duration,
     /// The maximum that one tick adds to `clock`.
@@ -47,6 +51,10 @@ impl ExpiryQueue {
         let seq = self.next_seq;
         self.next_seq += 1;
         NodeDeadline { at, seq }
+    }
+
+    pub(super) const fn memory(&self) -> u64 {
+        self.len * DEADLINE_BYTES
     }
 
     /// Sets the time in the log entry that is applied next.
@@ -70,11 +78,13 @@ impl ExpiryQueue {
         let before = self.by_date.insert(deadline, Timer { id, due });
         assert!(before.is_none(), "expiry: order numbers are unique");
         self.by_due_time.insert((due, deadline));
+        self.len += 1;
     }
 
     pub(super) fn remove(&mut self, deadline: NodeDeadline) {
         let before = self.by_date.remove(&deadline).expect("expiry: a node with a deadline is in the queue");
         self.by_due_time.remove(&(before.due, deadline));
+        self.len -= 1;
     }
 
     /// Removes the deadline of a removed node, if there is one.
@@ -84,6 +94,7 @@ impl ExpiryQueue {
             && let Some(timer) = self.by_date.remove(&deadline)
         {
             self.by_due_time.remove(&(timer.due, deadline));
+            self.len -= 1;
         }
     }
 
@@ -132,6 +143,7 @@ impl ExpiryQueue {
         for _ in 0..count.min(self.by_date.len()) {
             self.by_date.pop_first();
             self.by_due_time.pop_first();
+            self.len -= 1;
         }
         step
     }

@@ -22,6 +22,8 @@ use crate::v3::KeyValue;
 
 /// Maximum number of slots that one search for values in files visits, which takes less than 100 µs.
 const SLOTS_MAX: u32 = 4096;
+/// The memory of a node that its size for quotas omits: the rounding of the allocator, and the growth of the path index.
+const NODE_SLACK_BYTES: u64 = 16;
 
 impl Store {
     /// The memory of all nodes and events, without the values that are in snapshot files.
@@ -31,7 +33,7 @@ impl Store {
 
     /// The memory of the nodes that can't move to snapshot files. It doesn't depend on where the values are.
     pub const fn fixed_memory(&self) -> u64 {
-        self.tree.fixed_memory()
+        self.tree.fixed_memory() + self.tree.len() as u64 * NODE_SLACK_BYTES + self.expiry.memory()
     }
 
     /// The memory of the values of nodes that could be in snapshot files.
