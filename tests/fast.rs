@@ -56,6 +56,7 @@ pub mod limits {
     mod bodies;
     mod browsers;
     mod connections;
+    mod counted_memory;
     mod crowds;
     mod directories;
     mod http2;

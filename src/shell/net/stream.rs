@@ -18,7 +18,7 @@ use crate::wire::tls::{TlsRead, TlsSession, words};
 /// The most plaintext in a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 /// Approximate size of a TLS session with its keys and an incomplete record.
-const TLS_SESSION_BYTES: usize = 24 << 10;
+pub const TLS_SESSION_BYTES: usize = 24 << 10;
 
 /// A connection to a client or to another member.
 pub enum Stream {

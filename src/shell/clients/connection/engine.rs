@@ -63,7 +63,7 @@ const READ_BYTES: usize = 64 << 10;
 /// A larger output buffer is freed after use.
 const OUTPUT_KEPT: usize = 256 << 10;
 /// Approximate memory of a connection without buffers and calls.
-const CONNECTION_BYTES: usize = 2 << 10;
+pub const CONNECTION_BYTES: usize = 3 << 10;
 /// While connections are evicted, a connection that ends with more data in its socket is reset.
 const CLOSING_BYTES_MAX: usize = 4 << 10;
 

@@ -42,7 +42,7 @@ const ROUND_REQUESTS: usize = 2048;
 /// The bounds for the share of one connection.
 const STEP_REQUESTS: (usize, usize) = (2, 128);
 /// Size of a watch in memory without its keys.
-const WATCH_BYTES: usize = 256;
+const WATCH_BYTES: usize = 480;
 /// The reason why a watch isn't created while the pool for watches is full.
 const TOO_MANY_WATCHES: &str = "etcdserver: too many requests: cancel other watches, add memory, or set --ringd-bodies-bytes, of which watches may take twice";
 
