@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 
 use crate::grpc::common::start;
 use crate::tls::common::{certificate_flags, start_member, tls};
-use crate::tls::raw::client_config;
+use crate::tls::raw::{client_config, connect};
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
@@ -56,6 +56,18 @@ fn all_waiting_handshakes_are_answered() {
         socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
         socket.read_exact(&mut [0]).expect("the hello of the server");
     }
+}
+
+#[test]
+fn a_busy_client_may_begin_its_handshake_late() {
+    let files = CertificateFiles::new();
+    let member = start_member(certificate_flags(&files, "", "good"));
+    let mut late = connect(member.https_port, &client_config(&tls(&files, None, "ca.crt")));
+    // This hello stops after its first byte, and times out later than one of `late` would.
+    let mut incomplete = Client::open(member.https_port).expect("the listener");
+    incomplete.send([0x16]);
+    assert!(incomplete.is_closed());
+    late.get("/version").expect("a response");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn revoked_certificates_are_refused_on_all_client_urls() {
 #[test]
 fn connections_without_a_handshake_are_closed() {
     let files = CertificateFiles::new();
-    let member = start_member(mutual_flags(&files, "", "good"));
+    let member = start_member([mutual_flags(&files, "", "good"), vec!["--ringd-idle-timeout=1".to_owned()]].concat());
     let mut silent = TcpStream::connect(("127.0.0.1", member.https_port)).expect("the listener");
     silent.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
     assert_eq!(silent.read(&mut [0]).expect("the end of the connection"), 0);

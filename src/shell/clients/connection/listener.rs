@@ -25,7 +25,7 @@ use crate::wire::http_response::TOO_MANY_CONNECTIONS;
 const REJECTING_MAX: usize = 256;
 /// A listener reserves `1 / REJECTING_PART` of its file descriptors for rejected clients.
 const REJECTING_PART: usize = 16;
-/// Time limit for the first byte at a peer port that accepts both TLS and plain text. Such a connection counts for
+/// Time limit for the first byte at a peer port with TLS. Such a connection counts for
 /// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
 const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
 /// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect. As many
@@ -53,7 +53,7 @@ impl ConnectionLimits {
 }
 
 /// Accepts connections until the member stops, also before there is a node. `idle_limit` is the time limit for the
-/// first byte of a client that can choose between TLS and plain text.
+/// first byte at a port with TLS.
 pub async fn accept(
     pre_start: Rc<PreStart>,
     mut listener: Listener,

@@ -1,8 +1,8 @@
 //! TLS handshakes on accepted and outgoing connections.
 //!
 //! 1. Cryptographic operations run on the thread in `worker.rs`. The event loop only transfers the data.
-//! 2. A handshake has time limits ([`ACCEPT_LIMIT`], [`PROMPT_LIMIT`]), and its connection counts for the connection limit. If a
-//!    port also accepts connections without TLS, a client may be idle before its first byte.
+//! 2. A handshake has time limits ([`ACCEPT_LIMIT`], [`PROMPT_LIMIT`]), and its connection counts for the connection limit. Before
+//!    its first byte, a client counts as idle.
 //! 3. Clients can't delay members, because the connections of members have a thread of their own.
 //! 4. Rejected connections are logged with etcd's messages. The rate is limited, so that clients can't fill the disk.
 
@@ -26,7 +26,7 @@ use crate::wire::tls::{PLAIN_HTTP, TlsSession, begins_handshake, words};
 
 /// Time limit for an accepted handshake, which may wait behind those of a whole fleet. gRPC's servers have the same limit.
 const ACCEPT_LIMIT: Duration = Duration::from_secs(120);
-/// Time limit for an outgoing handshake, and for each part of a client's hello.
+/// Time limit for an outgoing handshake, and for each further part of a client's hello.
 const PROMPT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Why a handshake has failed.
@@ -68,14 +68,14 @@ async fn perform(
         if !session.is_handshaking() {
             return Ok(session);
         }
-        bytes = if has_sent { receive(socket).await? } else { limited(PROMPT_LIMIT, receive(socket)).await? };
+        bytes = transfer::within((!has_sent).then_some(PROMPT_LIMIT), receive(socket)).await?;
     }
 }
 
-async fn receive(socket: &mut Socket) -> Result<Vec<u8>, HandshakeFailure> {
+async fn receive(socket: &mut Socket) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if transfer::receive(socket, &mut bytes).await? == 0 {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF").into());
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF"));
     }
     Ok(bytes)
 }
@@ -90,8 +90,7 @@ async fn send_outgoing(socket: &mut Socket, session: &mut TlsSession) -> io::Res
 }
 
 /// Performs the handshake of an accepted connection, if its protocol requires one. Returns `None` if the connection was
-/// rejected, which is logged here, or idle for too long. `idle_limit` is the time limit for the first byte of a client
-/// that can choose between TLS and plain text.
+/// rejected, which is logged here, or idle for too long. `idle_limit` is the time limit for the first byte.
 pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: Option<Duration>) -> Option<Stream> {
     let tls = match protocol {
         ListenProtocol::Plain => return Some(Stream::Plain(socket)),
@@ -109,7 +108,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
     let remote = socket.remote();
 
     let work = async {
-        let bytes = limited(PROMPT_LIMIT, receive(&mut socket)).await?;
+        let bytes = transfer::within(idle_limit, receive(&mut socket)).await?;
         if begins_handshake(&bytes) == Some(false) {
             if bytes[0].is_ascii_uppercase() {
                 transfer::send(&mut socket, PLAIN_HTTP).await?;
