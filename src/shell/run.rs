@@ -216,9 +216,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         for (listening, address) in listeners.into_iter().zip(addresses) {
             let protocol = spoken_at(address, urls, tls);
             let limits = match audience {
-                Audience::Clients => of_clients,
-                Audience::Members => of_peers,
-                Audience::Monitors => of_monitors,
+                Audience::Clients => of_clients.clone(),
+                Audience::Members => of_peers.clone(),
+                Audience::Monitors => of_monitors.clone(),
             };
             let listener = Listener::new(listening, protocol);
             let idle_limit = config.timeouts.idle_limit();
@@ -606,7 +606,7 @@ mod tests {
         for descriptors in [1024, 4096, 65_536, 1 << 20] {
             for listeners in [[1, 1, 0], [1, 1, 1], [2, 1, 9], [5, 3, 2]] {
                 let limits = connection_limits(u64::MAX, descriptors, listeners);
-                let all = limits.iter().zip(listeners).map(|(limits, count)| (limits.open + limits.rejected) * count);
+                let all = limits.iter().zip(listeners).map(|(limits, count)| limits.together + limits.rejected * count);
                 let used = all.sum::<usize>() as u64;
                 let for_files = descriptors_needed(layers_for(descriptors));
                 assert!(

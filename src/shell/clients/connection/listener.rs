@@ -1,7 +1,9 @@
 //! Accepts connections.
 //!
-//! Each listener has its own limit for connections, so that clients can't use up the connections of other members.
+//! Each listener has its own limit for connections. Only listeners with the same audience share file descriptors, so that clients
+//! can't use up the connections of other members.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -25,6 +27,8 @@ use crate::wire::http_response::TOO_MANY_CONNECTIONS;
 const REJECTING_MAX: usize = 256;
 /// A listener reserves `1 / REJECTING_PART` of its file descriptors for rejected clients.
 const REJECTING_PART: usize = 16;
+/// Other listeners can't take `1 / RESERVED_PART` of the file descriptors of a listener, so that an operator can connect there.
+const RESERVED_PART: usize = 8;
 /// Time limit for the first byte at a peer port with TLS. Such a connection counts for
 /// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
 const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
@@ -34,21 +38,46 @@ const SHORT_OF_MEMORY_MAX: usize = 64;
 /// How often a full listener checks before the start whether a connection has ended.
 const RECHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// How many connections a listener may have at the same time.
-#[derive(Clone, Copy, Debug)]
+/// How many connections the listeners of an audience may have at the same time.
+#[derive(Clone, Debug)]
 pub struct ConnectionLimits {
+    /// The limit of a listener while the others have few connections.
     pub open: usize,
-    /// Rejected clients that receive a response. Further connections are closed without one.
+    pub together: usize,
+    /// The part of `together` that remains for each listener.
+    reserved: usize,
+    /// The weak references of each listener's entry are its connections.
+    listeners: Rc<RefCell<Vec<Rc<()>>>>,
+    /// Rejected clients of each listener that receive a response. Further connections are closed without one.
     pub rejected: usize,
 }
 
 impl ConnectionLimits {
-    /// Limits the number of open connections to `setting`, and all connections to an equal share of `descriptors`.
+    /// Limits the number of open connections of each listener to `setting`, and all connections to `descriptors`.
     #[must_use]
     pub fn of(setting: u64, descriptors: u64, listeners: usize) -> Self {
         let each = usize::try_from(descriptors / listeners.max(1) as u64).unwrap_or(usize::MAX).max(2);
         let rejected = (each / REJECTING_PART).clamp(1, REJECTING_MAX);
-        Self { open: usize::try_from(setting).unwrap_or(usize::MAX).min(each - rejected), rejected }
+        let (together, reserved) =
+            ((each - rejected).saturating_mul(listeners), (each - rejected).div_ceil(RESERVED_PART));
+        let open = together - reserved * listeners.saturating_sub(1);
+        let open = usize::try_from(setting).unwrap_or(usize::MAX).min(open);
+        Self { open, together, reserved, listeners: Rc::default(), rejected }
+    }
+
+    /// Returns the value to which the connections of a new listener refer.
+    fn add_listener(&self) -> Rc<()> {
+        let open = Rc::new(());
+        self.listeners.borrow_mut().push(Rc::clone(&open));
+        open
+    }
+
+    /// The current limit of a listener.
+    fn open_max(&self, own: &Rc<()>) -> usize {
+        let listeners = self.listeners.borrow();
+        let others = listeners.iter().filter(|other| !Rc::ptr_eq(other, own));
+        let taken = others.map(|other| Rc::weak_count(other).max(self.reserved)).sum();
+        self.open.min(self.together.saturating_sub(taken))
     }
 }
 
@@ -62,16 +91,18 @@ pub async fn accept(
     idle_limit: Option<Duration>,
 ) {
     // Each connection has a weak reference until it is closed, so `weak_count` returns the number of connections.
-    let (open, rejected, handshakes) = (Rc::new(()), Rc::new(()), Rc::new(()));
+    let (open, rejected, handshakes) = (limits.add_listener(), Rc::new(()), Rc::new(()));
     let idle_limit = if audience == Audience::Members { Some(QUIET_PEER_LIMIT) } else { idle_limit };
     loop {
-        if Rc::weak_count(&open) > limits.open {
+        if Rc::weak_count(&open) > limits.open_max(&open) {
             // Connections that `close_idle_peer` has chosen are closed when the engine serves them.
             glommio::executor().yield_now().await;
         }
 
         // As with etcd, further clients wait in the kernel's backlog until the member has started.
-        while pre_start.engine().is_none() && Rc::weak_count(&open) >= limits.open.min(pre_start.connections_max) {
+        while pre_start.engine().is_none()
+            && Rc::weak_count(&open) >= limits.open_max(&open).min(pre_start.connections_max)
+        {
             Timer::new(RECHECK_EVERY).await;
         }
 
@@ -87,7 +118,7 @@ pub async fn accept(
         }
 
         let is_restricted = audience != Audience::Members && is_short(&pre_start);
-        let open_max = if is_restricted { limits.open.min(SHORT_OF_MEMORY_MAX) } else { limits.open };
+        let open_max = limits.open_max(&open).min(if is_restricted { SHORT_OF_MEMORY_MAX } else { usize::MAX });
         if Rc::weak_count(&open) >= open_max && !front.is_some_and(|front| close_idle_peer(front, audience)) {
             if let Some(front) = front {
                 metrics::add(&front.member.metrics.turned_away, 1);
@@ -160,4 +191,18 @@ fn reject(mut stream: Socket, counted: Weak<()>) {
         drop(counted);
     })
     .detach();
+}
+
+#[test]
+fn a_listener_gets_the_descriptors_that_the_others_do_not_need() {
+    let limits = ConnectionLimits::of(u64::MAX, 16_512, 2);
+    let (fleet, local) = (limits.add_listener(), limits.add_listener());
+    assert_eq!(limits.open_max(&fleet), 15_000);
+
+    let connect = |listener, count| (0..count).map(|_| Rc::downgrade(listener)).collect::<Vec<_>>();
+    let workers = connect(&fleet, 15_000);
+    assert_eq!(limits.open_max(&local), 1000);
+    drop(workers);
+    let _others = connect(&local, 6000);
+    assert_eq!(limits.open_max(&fleet), 10_000);
 }
