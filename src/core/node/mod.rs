@@ -109,8 +109,6 @@ use values::Values;
 const APPLIED_PER_TURN: usize = if cfg!(test) { 32 << 10 } else { 4 << 20 };
 /// The fixed cost of applying an entry, as a number of bytes.
 const ENTRY_COST_BYTES: usize = 1 << 10;
-/// Maximum number of proposals that wait for a leader. Further ones fail immediately.
-const QUEUED_MAX: usize = 16_384;
 
 /// One member of the cluster.
 ///

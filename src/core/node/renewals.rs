@@ -20,11 +20,14 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use crate::effects::Effects;
 use crate::event::ClientToken;
-use crate::outcome::{ProposalOutcome, ProposalResponse};
+use crate::outcome::{ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::reads::{ROUND_ID_BYTES, ROUND_QUERIES_MAX};
 use crate::v3::auth::AccessRequest;
 use crate::v3::{Body, LeaseRenewal, Rejection, Response};
+
+/// Maximum number of renewals that wait for a round. They count in the memory of their connections, but outlast closed ones.
+const WAITING_MAX: usize = 1 << 19;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Query {
@@ -59,7 +62,7 @@ pub(super) struct WaitingQuery {
 }
 
 impl Node {
-    /// Queues a command if it is a renewal that the leader may make in memory.
+    /// Takes a command if it is a renewal that the leader may make in memory.
     pub(super) fn takes_renewal(&mut self, token: ClientToken, command: &Command<'_>) -> bool {
         let (id, by) = match *command {
             Command::V3(Write::LeaseRenew { id }) => (id, None),
@@ -70,7 +73,9 @@ impl Node {
         // This member may not know the latest permissions, so only an entry rejects a renewal.
         let is_permitted = self.mvcc().authorize(by, AccessRequest::StrictWrite(&Write::LeaseRenew { id })).is_ok();
         let takes = is_permitted && (self.is_leader() || !self.is_in_trial());
-        if takes {
+        if takes && self.lease_queries.waiting() >= WAITING_MAX {
+            self.reject(token, ProposalFailure::NotProposed);
+        } else if takes {
             let (by, client) =
                 (by.map(|by| (by.user.into(), by.revision)), self.shared.machine.proposals.take_client());
             self.lease_queries.push(WaitingQuery { token, query: Query::Renew(id), by, client }, self.shared.tick);

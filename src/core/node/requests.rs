@@ -6,8 +6,8 @@ use ringd_storage::payload::client::without_trace;
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::{AuthWrite, FormatLevel, MemberRecord, ProposalId};
 
+use super::Node;
 use super::shared::Shared;
-use super::{Node, QUEUED_MAX};
 use crate::cluster::format_levels::level_of_change;
 use crate::cluster::membership::MemberChange;
 use crate::effects::Effects;
@@ -49,8 +49,7 @@ impl Node {
             return self.reject(token, failure);
         }
 
-        let queue = &shared.machine.proposals;
-        let is_long = queue.queued() >= QUEUED_MAX || queue.queued_bytes() >= shared.config.queued_bytes;
+        let is_long = shared.machine.proposals.queued_bytes() >= shared.config.queued_bytes;
         if is_long && !shared.leader_accepts() {
             return self.reject(token, ProposalFailure::NotProposed);
         }
@@ -86,7 +85,7 @@ impl Node {
     }
 
     /// Fails a write, whose client the next proposal must not record.
-    fn reject(&mut self, token: ClientToken, failure: ProposalFailure) {
+    pub(super) fn reject(&mut self, token: ClientToken, failure: ProposalFailure) {
         self.shared.machine.proposals.next_is_from(Bytes::new());
         self.fail(token, failure);
     }

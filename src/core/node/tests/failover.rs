@@ -296,3 +296,15 @@ fn a_leader_is_expected_for_one_timeout_while_a_majority_is_present() {
     cluster.tick(1);
     assert!(!cluster.nodes[2].expects_leader());
 }
+
+#[test]
+fn a_crowd_of_writes_waits_for_the_first_leader() {
+    let mut cluster = TestCluster::new(3);
+    (0..17_000).for_each(|seq| cluster.put(1, seq, "/a", "v", None));
+    cluster.run();
+    assert_eq!(cluster.results(1), []);
+
+    cluster.input(0, Input::Campaign);
+    cluster.run();
+    assert!(cluster.results(1).into_iter().eq((0..17_000).map(|seq| (seq, None))));
+}

@@ -31,7 +31,7 @@ const FRESH_PART: u32 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A renewal fails after this time, as in a member with default settings.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
-/// Maximum number of renewals on a stream that the member hasn't answered. With 1,000, it would end the stream of all clients.
+/// Maximum number of renewals on a stream that the member hasn't answered. With 1,000, ringd 0.5.0 would end the stream of all clients.
 const OUTSTANDING_MAX: usize = 900;
 /// Renewals of a stream beyond this number wait for those of other streams.
 const PROMPT_RENEWALS_MAX: usize = 100;
