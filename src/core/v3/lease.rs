@@ -53,7 +53,7 @@ const CLOCK_RATE_DIVISOR: u32 = 1000;
 /// The longest time for which leases are held.
 const HOLD_MAX: Duration = Duration::from_secs(3600);
 /// Memory of a lease, including its position in the schedule and its share of the maps.
-pub(super) const LEASE_BYTES: u64 = 160;
+pub(super) const LEASE_BYTES: u64 = 208;
 /// The size of a lease in etcd's database: the header of an element of a page, the ID, and a message.
 const ETCD_LEASE_BYTES: u64 = 16 + 8 + 12;
 /// Memory of a lease's key in addition to the key's bytes.
