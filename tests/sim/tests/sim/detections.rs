@@ -43,11 +43,7 @@ impl Detection {
         let seed = |seed, features, text| Self { run: Run::Seed(seed, features, 0), text };
 
         match mutation {
-            Mutation::AnswerBeforeSync => seed(
-                204,
-                "comparisons,few-layers,no-index,quota,short-turns,values-on-disk,growth,small-disks",
-                "showed client",
-            ),
+            Mutation::AnswerBeforeSync => seed(170, "prefix-quotas,retention,short-log", "showed client"),
             Mutation::SkipFollowerSync => {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
@@ -55,12 +51,12 @@ impl Detection {
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(6, MANY_FEATURES, "is not linearizable"),
-            Mutation::ForgetRefresh => seed(
-                47,
-                "archive,few-events,no-handover,prefix-quotas,short-log,short-turns,small-memory,small-disks",
-                "gives another state",
+            Mutation::ReadWithoutRound => seed(
+                11,
+                "auto-bootstrap,few-layers,follower-limit,short-log,values-on-disk,erasures,slow-member",
+                "is not linearizable",
             ),
+            Mutation::ForgetRefresh => seed(45, "small-disks", "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(1, "small-disks", "has two events"),
             Mutation::VoteAfterForgetting => {
@@ -133,8 +129,8 @@ impl Detection {
                 "refuses a write for lack of space",
             ),
             ProgressMutation::CountAbsentMembers => (
-                132,
-                "few-events,few-layers,no-index,small-member,values-on-disk,slow-member,small-disks",
+                1054,
+                "few-events,few-layers,no-rejoin,short-log,small-member,values-on-disk,slow-member,slow-readers",
                 "although the quorum needs it",
             ),
             ProgressMutation::HandOverDuringCatchUp => {

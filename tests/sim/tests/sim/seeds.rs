@@ -33,8 +33,8 @@ const RUNS: [FixedRun; 13] = [
         &[Mark::EarlierCluster],
     ),
     (
-        312,
-        "archive,comparisons,few-events,follower-limit,no-index,short-history,short-log,defragments",
+        264,
+        "comparisons,few-layers,no-index,retention,short-log,small-memory,slow-readers,small-disks",
         &[Mark::SecondCluster],
     ),
     (24, "short-log,values-on-disk", &[]),
