@@ -220,9 +220,12 @@ impl Leases {
         }
     }
 
-    /// The first key of a lease.
-    pub(super) fn first_key(&self, id: LeaseId) -> Option<Box<[u8]>> {
-        self.keys.first(id).map(Into::into)
+    /// Detaches the first keys of a lease, which the caller must delete.
+    pub(super) fn detach_first(&mut self, id: LeaseId, count_max: usize, mut detached: impl FnMut(&[u8])) {
+        self.keys.remove_first(id, count_max, |key| {
+            self.bytes -= key.len() as u64 + LEASED_KEY_BYTES;
+            detached(key);
+        });
     }
 
     /// Whether a `LeaseExpire` entry with the time `at` ends a lease.

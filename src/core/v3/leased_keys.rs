@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::rc::{Rc, Weak};
 
 use ringd_storage::ids::LeaseId;
@@ -52,6 +53,14 @@ impl LeasedKeys {
     /// Returns false if the lease doesn't have the key.
     pub(super) fn remove(&mut self, id: LeaseId, key: &[u8]) -> bool {
         self.all.remove(&element(id, key))
+    }
+
+    /// Removes the first keys of a lease with a single search, and passes them to `removed`.
+    pub(super) fn remove_first(&mut self, id: LeaseId, count_max: usize, mut removed: impl FnMut(&[u8])) {
+        let next_id = id.get().cast_unsigned().checked_add(1).map(|next| LeaseId::new(next.cast_signed()));
+        let range = (Included(element(id, b"")), next_id.map_or(Unbounded, |next| Excluded(element(next, b""))));
+        let elements = self.all.extract_if(range, |_| true).take(count_max);
+        elements.for_each(|element| removed(&element[size_of::<LeaseId>()..]));
     }
 
     /// Reports the end of a lease.
@@ -112,6 +121,15 @@ mod tests {
             assert!(keys.of(id, b"").eq([b"\0", b"\xff"]) && keys.of(id, b"a").eq([b"\xff"]));
         }
         assert!(keys.first(ID).is_none() && !keys.remove(ID, b"\0"));
+
+        for id in ids {
+            let mut removed = Vec::new();
+            keys.remove_first(id, 1, |key| removed.push(key.to_vec()));
+            assert_eq!(removed, [b"\0"]);
+
+            keys.remove_first(id, 9, |key| removed.push(key.to_vec()));
+            assert_eq!(removed, [b"\0", b"\xff"]);
+        }
     }
 
     #[test]

@@ -20,6 +20,8 @@ use crate::step::Step;
 
 /// Upper bound for the size of an encoded version without its key and value, including the overhead of the allocator.
 const VERSION_FIXED_BYTES: u64 = 96;
+/// Number of keys of an ending lease that share one search. A step may exceed its budget by the cost of their watchers.
+const DETACHED_AT_ONCE: usize = 16;
 
 /// Maximum number of bytes that a write adds to [`Mvcc::bytes`], without the values of [`Mvcc::kept_bytes`] and the versions
 /// that record deletions.
@@ -193,15 +195,24 @@ impl Mvcc {
         if old.is_deleted() {
             return None;
         }
-        let Parts { key, lease, mod_revision, .. } = old.kv.parts();
+
+        let Parts { key, lease, .. } = old.kv.parts();
+        self.leases.detach(lease, key);
+        Some(self.delete_detached(position, changes))
+    }
+
+    /// Deletes an existing key that no lease lists. Returns its last version.
+    fn delete_detached(&mut self, position: KeyPosition, changes: &mut Changes) -> &KeyValue {
+        let head = self.index.head(position);
+        assert!(!self.versions[head].is_deleted(), "a key is deleted once");
+        let Parts { key, mod_revision, .. } = self.versions[head].kv.parts();
         let (number, previous) = (changes.revision.get(), mod_revision.get());
         self.notes.add(|| Note { kind: NoteKind::Delete, key, number, previous });
 
-        self.leases.detach(lease, key);
         let id = self.versions.insert_deletion(changes.revision, changes.count, head);
         self.index.set_head(&self.versions, position, id);
         self.publish(id, changes);
-        Some(&self.versions[head].kv)
+        &self.versions[head].kv
     }
 
     /// Deletes the keys of a range until `budget` is used up.
@@ -338,12 +349,17 @@ impl Mvcc {
                 self.unfinished = Some(UnfinishedCommand::EndLeases { changes, ids, is_revoke });
                 return None;
             }
-            *budget -= 1;
-            if let Some(key) = self.leases.first_key(id) {
-                let position = self.index.find(&self.versions, &key).expect("the index has the keys of leases");
-                self.delete(position, &mut changes).expect("a lease has no deleted keys");
+
+            let mut positions = Vec::new();
+            let find = |key: &[u8]| self.index.find(&self.versions, key).expect("the index has the keys of leases");
+            self.leases.detach_first(id, DETACHED_AT_ONCE.min(*budget), |key| positions.push(find(key)));
+            *budget -= positions.len().max(1);
+            for position in &positions {
+                self.delete_detached(*position, &mut changes);
                 changes.pay(budget);
-            } else {
+            }
+
+            if positions.is_empty() {
                 ids.pop();
                 self.keep_for_capture(id);
                 self.leases.end(id);
