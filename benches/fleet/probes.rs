@@ -39,6 +39,9 @@ pub struct Waits {
 /// Runs `work` while the probes run, each on its own connection. Its result is kept until they have ended.
 pub fn during<T>(members: &Members, work: impl FnOnce() -> Result<T, Error>) -> Result<Waits, Error> {
     let lease = members.root(0)?.call(&LeaseGrantRequest { ttl: 3600, id: 0 })?.id;
+    // The first renewal of so long a lease is a write.
+    members.root(0)?.call(&LeaseKeepAliveRequest { id: lease })?;
+
     let mut clients = Vec::new();
     for member in members.cluster.all() {
         for kind in 0..PROBES.len() {
