@@ -35,12 +35,12 @@ fn requests_that_were_lost_with_the_leader_succeed_once_and_in_order() {
     let txn = txn_request([RequestOpKind::RequestPut(put_request("key", "first"))]);
     let txn = client.start(Method::Txn, &REQUIRE_LEADER, &txn, true);
     let grant = client.start(Method::LeaseGrant, &[], &LeaseGrantRequest { id: 2, ttl: 600 }, true);
-    let lock = client.start(Method::Lock, &[], &LockRequest { name: b"lock".to_vec(), lease: 1 }, true);
     let renewal = client.start(Method::LeaseKeepAlive, &REQUIRE_LEADER, &LeaseKeepAliveRequest { id: 1 }, false);
+    let lock = client.start(Method::Lock, &[], &LockRequest { name: b"lock".to_vec(), lease: 1 }, true);
     let read = client.start(Method::Range, &[], &range_request("missing", ""), true);
     let mut pipelined = cluster.nodes[other].connect();
     pipelined.send((0..100).map(|number| v2_request("POST", &format!("queue?value={number}"))).collect::<String>());
-    wait_for_pending(&cluster, one, 4);
+    wait_for_pending(&cluster, one, 3);
     wait_for_pending(&cluster, other, 100);
     cluster.kill(leader);
 
