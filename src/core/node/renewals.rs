@@ -105,7 +105,10 @@ impl Node {
             return;
         }
         let Some(mut context) = self.lease_queries.begin_round_of(ROUND_QUERIES_MAX, self.shared.tick) else { return };
-        let queries: Vec<Query> = self.lease_queries.in_round().map(|waiting| waiting.query).collect();
+
+        // Later renewals must reach the leader in time even if its answers are slow. They get their own answers in the next round.
+        let later = self.lease_queries.after_round().take(ROUND_QUERIES_MAX - self.lease_queries.in_round().count());
+        let queries: Vec<Query> = later.chain(self.lease_queries.in_round()).map(|waiting| waiting.query).collect();
 
         let batch = if self.is_leader() {
             Batch::Answers(self.answer(&queries))
@@ -164,10 +167,10 @@ impl Node {
     }
 
     fn end_round(&mut self, round: &[u8], answers: &[Answer], effects: &mut Effects) {
-        // The oldest queries may have timed out since the attempt.
-        let Some(timed_out) = answers.len().checked_sub(self.lease_queries.in_round().count()) else { return };
+        // The first answers are those for later queries, and for queries that have timed out since the attempt.
+        let Some(skipped) = answers.len().checked_sub(self.lease_queries.in_round().count()) else { return };
 
-        for (waiting, answer) in self.lease_queries.take_round(round).into_iter().zip(&answers[timed_out..]) {
+        for (waiting, answer) in self.lease_queries.take_round(round).into_iter().zip(&answers[skipped..]) {
             let ttl = match (*answer, waiting.query) {
                 (Answer::Remaining(ttl), _) => Some(ttl),
                 (Answer::NotFound, _) => None,

@@ -115,6 +115,11 @@ impl<T> Reads<T> {
         self.round.iter().flat_map(|round| &round.reads).map(|(read, _)| read)
     }
 
+    /// The reads that wait for a later round, newest first.
+    pub(crate) fn after_round(&self) -> impl Iterator<Item = &T> {
+        self.waiting.iter().rev().map(|(read, _)| read)
+    }
+
     /// Like [`Self::confirmed`], for reads that wait for no entry. Returns them if the context is that of their round.
     pub(crate) fn take_round(&mut self, context: &[u8]) -> Vec<T> {
         self.end_round(context).into_iter().flat_map(|round| round.reads).map(|(read, _)| read).collect()

@@ -130,6 +130,27 @@ fn a_late_answer_reaches_the_right_client() {
 }
 
 #[test]
+fn renewals_reach_the_leader_while_its_answers_are_late() {
+    let mut cluster = TestCluster::with_lease(2);
+    cluster.send(1, 0, Write::LeaseRenew { id: LeaseId::new(2) });
+
+    for seq in 1..50 {
+        cluster.send(1, seq, Write::LeaseRenew { id: ID });
+        (0..3).for_each(|node| cluster.input(node, Input::Tick));
+        let is_answer = |message: &PeerMessage| message.get_msg_type() == MessageType::MsgReadIndexResp;
+        cluster.run_until(|cluster| cluster.messages.iter().any(is_answer));
+        cluster.messages.retain(|message| !is_answer(message));
+    }
+    assert!(cluster.has_lease(0));
+
+    cluster.tick(5);
+    let ttls = cluster.ttls(1);
+    assert!(
+        ttls.into_iter().eq([(0, Err(Rejection::LeaseNotFound))].into_iter().chain((1..50).map(|seq| (seq, Ok(2)))))
+    );
+}
+
+#[test]
 fn an_older_member_keeps_its_rules_for_leases() {
     let mut cluster = TestCluster::of_level(FormatLevel::LEVEL_7);
     write(&mut cluster, 0, 0, Write::LeaseGrant { id: ID, ttl: 5 }).unwrap();
