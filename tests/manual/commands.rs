@@ -277,6 +277,6 @@ macro_rules! tests_of_pages {
 }
 
 tests_of_pages! {
-    archive backups checklist clusters compaction configuration etcd_files etcd history_reference history kubernetes learners migrate
-    monitoring operating programs proxies quorum recipes restore secure_cluster tls troubleshooting undo upgrade
+    archive backups checklist clusters compaction configuration etcd_files etcd fleets history_reference history kubernetes learners
+    migrate monitoring operating programs proxies quorum recipes restore secure_cluster tls troubleshooting undo upgrade
 }
