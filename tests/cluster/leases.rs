@@ -45,9 +45,9 @@ fn all_members_know_of_a_renewal() {
     grant(&one);
     wait_until("the lease to age", || remaining(&other) < TTL - 2);
 
-    let before = remaining(&other);
+    let renewed_at = std::time::Instant::now();
     one.call(&RENEWAL).expect("a renewal");
-    assert!(remaining(&other) > before);
+    assert!(remaining(&other) >= TTL - 1 - renewed_at.elapsed().as_secs() as i64);
 }
 
 #[test]
