@@ -1,7 +1,7 @@
 //! Checks that no lease ends much too late. `check/revisions.rs` checks that none ends early.
 //!
 //! A lease must end within [`LATENESS_MAX`] after its TTL, counted from its last renewal, from the last election, and from the last
-//! time at which the leader couldn't write. A slow follower is no excuse.
+//! time at which the leader couldn't write. A slow or failed follower is no excuse.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +46,7 @@ impl Simulation {
             _ if self.sickness.illness.is_some() || self.replacement.is_some() => self.now,
             _ => self.progress.disturbed_at,
         };
+        let disturbed_at = disturbed_at.min(self.now.saturating_sub(self.healthy_time(host)));
         let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
         let (node, ends, now) = (&process.node, &mut self.lease_ends, self.now);
 
