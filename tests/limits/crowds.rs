@@ -110,6 +110,10 @@ fn guess(client: &GrpcClient) -> Vec<GrpcCall> {
     guesses
 }
 
+fn processors() -> usize {
+    std::thread::available_parallelism().expect("the number of processors").get()
+}
+
 fn wait_for_earlier_calls(client: &GrpcClient) {
     client.begin("/no/method", &[]).expect("a stream").status();
 }
@@ -120,6 +124,17 @@ fn all_waiting_logins_succeed() {
     for login in (0..1000).map(|_| begin_login(&client, "slow", "slow")).collect::<Vec<_>>() {
         login.result::<AuthenticateResponse>().expect("a token");
     }
+}
+
+#[test]
+fn passwords_are_checked_on_all_processors() {
+    let (_instance, server, client) = start_with_slow_user();
+    let _guesses = guess(&client);
+    wait_until("a thread for each processor", || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid())).expect("the process runs").flatten();
+        let states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+        states.filter(|state| state.contains("(bcrypt) R")).count() == processors()
+    });
 }
 
 #[test]

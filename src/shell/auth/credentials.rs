@@ -5,7 +5,7 @@
 //! 2. The number of remembered passwords is limited. Of the wrong passwords, only the last one of each connection and
 //!    API is remembered, so that attackers can't displace verified passwords. Passwords are stored as keyed hashes with a random
 //!    key of this process.
-//! 3. Only one bcrypt operation runs at a time, so that attackers can't occupy all threads for blocking work. Client
+//! 3. Each processor runs one bcrypt operation at a time, on a thread that no other work needs. Client
 //!    addresses take turns. Passwords of clients that have left aren't verified (`waiter.rs`). Clients can store hashes with any
 //!    cost, so expensive ones have a second queue, and absurd ones match no password.
 //! 4. The password of a user that doesn't exist takes as long as a wrong one, so that attackers can't find out user
@@ -24,6 +24,7 @@ use crate::api::v2::auth::basic_credentials;
 use crate::core::node::Node;
 use crate::core::v3::auth::{Login, StoredUser};
 use crate::shell::host::random::random_bytes;
+use crate::shell::host::worker::WorkerThread;
 use crate::shell::net::turns::{TurnPermit, Turns};
 
 /// The cost of bcrypt in etcd's v2 API. A hash takes about 50 ms.
@@ -236,7 +237,8 @@ impl Credentials {
         let key: [u8; KEY_BYTES] = random_bytes()?;
         let keyed = Sha256::new_with_prefix(key);
         let (verified, configured_cost) = (RefCell::default(), Cell::new(BCRYPT_COST));
-        Ok(Self { keyed, verified, ordinary: Turns::new(1), expensive: Turns::new(1), configured_cost })
+        let ordinary = Turns::new(std::thread::available_parallelism().map_or(1, usize::from));
+        Ok(Self { keyed, verified, ordinary, expensive: Turns::new(1), configured_cost })
     }
 
     pub(super) fn fingerprint(&self, secret: &[u8]) -> Fingerprint {
@@ -288,7 +290,7 @@ impl Credentials {
     pub async fn hash(&self, password: String, cost: u32, mut waiter: Waiter) -> io::Result<String> {
         let salt = random_bytes()?;
         let turn = waiter.turn(&self.ordinary).await.map_err(|Abandoned| io::Error::other("the client has left"))?;
-        let hashed = glommio::executor().spawn_blocking(move || hash_with_salt(password, cost, salt)).await;
+        let hashed = run_bcrypt(move || hash_with_salt(password, cost, salt)).await;
         drop(turn);
         Ok(hashed.map_err(io::Error::other)?.format_for_version(Version::TwoA))
     }
@@ -301,7 +303,7 @@ impl Credentials {
 
         let password = password.to_owned();
         let _turn = self.turn(Some(&hash), &mut Waiter::member()).await;
-        glommio::executor().spawn_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
+        run_bcrypt(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
     /// The hash of a password if this connection has just created it. Otherwise, the plan for creating it.
@@ -337,7 +339,7 @@ impl Credentials {
         }
         let turn = turn?;
         let hash = hash.filter(|hash| self.cost_of(hash).is_some());
-        let verifying = glommio::executor().spawn_blocking(move || {
+        let verifying = run_bcrypt(move || {
             let is_correct = bcrypt::verify(password, hash.as_deref().unwrap_or(UNKNOWN_USER_HASH)).unwrap_or(false);
             hash.filter(|_| is_correct)
         });
@@ -356,6 +358,15 @@ impl Credentials {
     pub async fn hash_for(&self, waiter: Waiter, plan: HashPlan) -> io::Result<(Fingerprint, String)> {
         let HashPlan { fingerprint, password } = plan;
         Ok((fingerprint, self.hash(password, BCRYPT_COST, waiter).await?))
+    }
+}
+
+/// Runs a bcrypt operation that has its turn. A new thread costs little compared with the operation.
+pub(super) async fn run_bcrypt<T: Send + 'static>(operation: impl FnOnce() -> T + Send + 'static) -> T {
+    match WorkerThread::start("bcrypt") {
+        Ok(thread) => thread.run(operation).await,
+        // The control group may limit the number of threads.
+        Err(_) => glommio::executor().spawn_blocking(operation).await,
     }
 }
 

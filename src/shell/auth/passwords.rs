@@ -1,7 +1,7 @@
 //! Hashes and verifies passwords of the v3 API in background threads.
 //!
 //! Correct passwords are remembered in memory, as a keyed hash of the password and its bcrypt hash. If many clients of
-//! a user log in at once, bcrypt runs only once. A wrong password always takes the time of a bcrypt operation. For users
+//! a user log in at once, bcrypt runs once per processor. A wrong password always takes the time of a bcrypt operation. For users
 //! that don't exist, the operation has the configured cost (`--bcrypt-cost`).
 
 use std::cell::RefCell;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use ringd_storage::ids::{AuthRevision, UnixNanos};
 use ringd_storage::payload::v3_auth::By;
 
-use super::credentials::{Credentials, Fingerprint, GENERATION_MAX};
+use super::credentials::{Credentials, Fingerprint, GENERATION_MAX, run_bcrypt};
 use super::tokens::Keys;
 use super::waiter::{Abandoned, Waiter};
 use crate::shell::net::turns::Turns;
@@ -134,7 +134,7 @@ impl Passwords {
         // as long as for a wrong password.
         let hash_to_check = hash.map_or_else(|| format!("$2a${:02}${}", self.cost, ".".repeat(53)), str::to_owned);
         let verify = move || bcrypt::verify(password, &hash_to_check).unwrap_or(false);
-        let is_correct = glommio::executor().spawn_blocking(verify).await && hash.is_some();
+        let is_correct = run_bcrypt(verify).await && hash.is_some();
         if let Some(fingerprint) = fingerprint.filter(|_| is_correct) {
             self.known.borrow_mut().add(fingerprint);
         }

@@ -14,7 +14,7 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 /// Number of I/O operations that can be in progress before further ones wait.
 const RING_DEPTH: usize = 1024;
 /// Number of threads for blocking work. Several tasks can occupy a thread for seconds at the same time: writing a snapshot,
-/// sending snapshots to followers, reading a received snapshot, and hashing passwords. Short tasks must not wait for them.
+/// sending snapshots to followers, and reading a received snapshot. Short tasks must not wait for them.
 /// The log has its own threads ([`super::worker`]). All threads have normal priority: with a lower one, a snapshot took five
 /// times as long on a busy processor, and writes waited longer for the space that it frees in the log.
 const BLOCKING_THREADS: usize = 6;
