@@ -1,13 +1,13 @@
 //! The limits of memory act on counts. If those are too low, the guard closes connections before any limit applies.
 
 use ringd::shell::clients::connection::engine::CONNECTION_BYTES;
-use ringd::shell::net::stream::TLS_SESSION_BYTES;
-use ringd::wire::http2::connection::Http2Connection;
+use ringd::shell::net::stream::IDLE_TLS_SESSION_BYTES;
 use ringd_messages::v3::*;
 use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{put_request, txn_request};
-use ringd_testkit::{PATIENCE, metric};
+use ringd_testkit::{PATIENCE, metric, wait_until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::common::{pipeline, request};
@@ -18,7 +18,7 @@ use crate::tls::raw::{client_config, connect};
 
 /// The real memory may exceed the count by this factor. Between the capacity and the guard's threshold, there is room for 1.27.
 const REAL_PER_COUNTED_MAX: f64 = 1.2;
-/// The counts include the memory for a deletion and a snapshot. Those of connections are for the worst case, and may be higher.
+/// The counts include the memory for a deletion and a snapshot. Those of connections are the same for all ciphers and protocols, and may be higher.
 const COUNTED_PER_REAL_MAX: f64 = 3.0;
 
 type Numbers = std::ops::Range<usize>;
@@ -123,17 +123,12 @@ fn counted_memory_is_real_memory() {
             streams.iter().for_each(|stream| _ = stream.response::<WatchResponse>(0));
             streams
         }),
-        compare(
-            "gRPC connections",
-            (1000, CONNECTION_BYTES + size_of::<Http2Connection<()>>()),
-            &files,
-            |member, _, numbers| {
-                let clients: Vec<_> = numbers.map(|_| member.instance.grpc()).collect();
-                clients.iter().for_each(|client| _ = client.range("key", ""));
-                clients
-            },
-        ),
-        compare("TLS connections", (500, CONNECTION_BYTES + TLS_SESSION_BYTES), &files, |member, _, numbers| {
+        compare("gRPC connections", (1000, CONNECTION_BYTES), &files, |member, _, numbers| {
+            let clients: Vec<_> = numbers.map(|_| member.instance.grpc()).collect();
+            clients.iter().for_each(|client| _ = client.range("key", ""));
+            clients
+        }),
+        compare("TLS connections", (500, CONNECTION_BYTES + IDLE_TLS_SESSION_BYTES), &files, |member, _, numbers| {
             let mut clients: Vec<_> = numbers.map(|_| connect(member.https_port, &config)).collect();
             clients.iter_mut().for_each(|client| _ = client.get("/version").expect("a response"));
             clients
@@ -141,4 +136,22 @@ fn counted_memory_is_real_memory() {
     ];
     println!("{results:#?}");
     assert!(results.iter().all(Result::is_ok), "{results:#?}");
+}
+
+#[test]
+fn the_clients_of_a_majority_lower_the_limit_for_keys_while_they_stay() {
+    let cluster = Cluster::new(3, &["--ringd-memory=250MiB"]).started();
+    let gauge = |name| metric(&cluster.nodes[2].metrics(), name);
+    let capacity = gauge("ringd_memory_capacity_bytes");
+
+    let clients = [0, 1].map(|member| cluster.grpc(member));
+    let _streams = clients.each_ref().map(|client| {
+        let stream = client.begin(Method::Watch.path(), &[]).expect("a stream");
+        create_watches(&stream, 0..50_000);
+        stream
+    });
+    wait_until("a lower limit", || gauge("ringd_memory_quota_bytes") < capacity);
+
+    clients[0].close();
+    wait_until("the full limit", || gauge("ringd_memory_quota_bytes") >= capacity);
 }

@@ -62,6 +62,12 @@ impl Node {
         self.memory.set_capacity(&self.shared.machine, capacity);
     }
 
+    /// Reports the memory of the connections and watches. It may change [`Self::capacity_for`].
+    #[doc(hidden)]
+    pub const fn set_client_memory(&mut self, bytes: u64) {
+        self.memory.quota.set_client_bytes(bytes);
+    }
+
     /// Lets the only voter skip entries from before the start whose result depends on a damaged value. Such an entry may be an
     /// acknowledged write, so this needs the decision of the operator.
     pub const fn permit_skipping(&mut self) {
@@ -453,7 +459,7 @@ impl Node {
     /// it.
     #[must_use]
     pub fn capacity_for(&self, member: MemberId) -> Option<u64> {
-        self.shared.member_reads(member, FormatLevel::LEVEL_5).then_some(self.memory.quota.capacity().fixed)
+        self.shared.member_reads(member, FormatLevel::LEVEL_5).then(|| self.memory.quota.offered())
     }
 
     /// Checks whether the memory has room for a client's write. `need` is only called if memory is scarce.

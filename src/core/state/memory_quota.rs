@@ -9,6 +9,7 @@
 //!    on its capacity either.
 //! 3. Only voters that answer count, as long as they are a quorum. So the state doesn't outgrow a member that the quorum needs.
 //! 4. The quota is checked before a write is proposed, and never rejects a write that frees memory.
+//! 5. Clients take only capacity that the state doesn't use, and at most half. No member ends because of its clients.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,10 @@ const RESERVE_DIVISOR: u64 = 8;
 /// The alarm ends when this fraction of the quota is free, so that writes and deletions at the quota don't change the alarm with
 /// each request.
 const CLEAR_DIVISOR: u64 = 20;
+/// Beside a full state, the memory has room for clients of this fraction of the capacity.
+const CLIENTS_DIVISOR: u64 = 6;
+/// Further clients lower the capacity in steps of this fraction, so that single connections change neither the quota nor the alarm.
+const STEP_DIVISOR: u64 = 32;
 
 /// What the memory of one member can hold, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +122,11 @@ impl MemoryNeed {
 pub struct MemoryQuota {
     own_id: MemberId,
     own: MemoryCapacity,
+    /// The memory of this member's connections and watches.
+    client_bytes: u64,
+    /// The part of the capacity that the state has taken first. It is just below the state's size, so that the alarm is active if
+    /// the clients leave no more. Writes to existing keys then have their usual reserve.
+    occupied: u64,
     announced: BTreeMap<MemberId, u64>,
     /// The members that haven't answered recently.
     absent: Vec<MemberId>,
@@ -132,6 +142,8 @@ impl MemoryQuota {
         Self {
             own_id,
             own,
+            client_bytes: 0,
+            occupied: 0,
             announced: BTreeMap::new(),
             absent: Vec::new(),
             limit: u64::MAX,
@@ -144,6 +156,16 @@ impl MemoryQuota {
     #[must_use]
     pub const fn capacity(&self) -> MemoryCapacity {
         self.own
+    }
+
+    /// The part of [`MemoryCapacity::fixed`] that the clients leave for the state. The member announces this amount.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offered(&self) -> u64 {
+        let fixed = self.own.fixed;
+        let excess = self.client_bytes.saturating_sub(fixed / CLIENTS_DIVISOR);
+        let taken = excess.next_multiple_of((fixed / STEP_DIVISOR).max(1)).min(fixed / 2);
+        self.occupied.clamp(fixed - taken, fixed)
     }
 
     /// The quota of the cluster. `u64::MAX` unless at least half of the voters have announced a capacity.
@@ -160,6 +182,10 @@ impl MemoryQuota {
 
     pub(crate) const fn set_capacity(&mut self, own: MemoryCapacity) {
         self.own = own;
+    }
+
+    pub(crate) const fn set_client_bytes(&mut self, bytes: u64) {
+        self.client_bytes = bytes;
     }
 
     /// Records the capacity of another member. `None` if its version announces none.
@@ -182,6 +208,8 @@ impl MemoryQuota {
         is_behind: impl Fn(MemberId) -> bool,
         used: u64,
     ) {
+        self.occupied = self.offered().min(used.saturating_sub(1));
+
         let quorum = voters().count() / 2 + 1;
         let is_present = |voter: &MemberId| {
             !self.absent.contains(voter) && !is_behind(*voter) || ProgressMutation::CountAbsentMembers.is_on()
@@ -199,7 +227,7 @@ impl MemoryQuota {
     /// The largest capacity that `count` of the voters have, if there are so many. `unknown` stands for a missing announcement.
     fn held_by<I: Iterator<Item = MemberId>>(&self, count: usize, voters: impl Fn() -> I, unknown: u64) -> Option<u64> {
         let capacity = |voter| match voter == self.own_id {
-            true => self.own.fixed,
+            true => self.offered(),
             false => self.announced.get(&voter).copied().unwrap_or(unknown),
         };
         let is_held = |bytes: &u64| voters().filter(|voter| capacity(*voter) >= *bytes).count() >= count;
@@ -284,6 +312,36 @@ mod tests {
             quota.is_full()
         });
         assert_eq!(alarms, [true, false, false]);
+    }
+
+    #[test]
+    fn many_clients_take_up_to_half_of_the_capacity() {
+        let limits = [0, 160, 161, 400, 5000, 0].map(|client_bytes| {
+            let mut quota = quota(960, &[], 100);
+            quota.set_client_bytes(client_bytes);
+            quota.update(|| std::iter::once(MemberId::new(0)), |_| false, 100);
+            quota.limit()
+        });
+        assert_eq!(limits, [960, 960, 930, 720, 480, 960]);
+    }
+
+    #[test]
+    fn clients_take_no_capacity_that_the_state_uses() {
+        let mut quota = quota(960, &[], 801);
+        quota.set_client_bytes(400);
+        let limits = [801, 900, 761, 600].map(|used| {
+            quota.update(|| std::iter::once(MemberId::new(0)), |_| false, used);
+            [MemoryNeed::Adds, MemoryNeed::Replaces].map(|need| quota.limit_for(need))
+        });
+        assert_eq!(limits, [[0, 900], [0, 900], [0, 855], [720, 810]]);
+    }
+
+    #[test]
+    fn a_member_with_many_clients_is_not_outgrown() {
+        let mut quota = quota(960, &[Some(960), Some(960)], 100);
+        quota.set_client_bytes(5000);
+        quota.update(|| (0..3).map(MemberId::new), |_| false, 900);
+        assert_eq!((quota.offered(), quota.limit(), quota.is_outgrown(900)), (480, 960, false));
     }
 
     #[test]

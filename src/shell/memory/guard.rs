@@ -3,7 +3,7 @@
 //! Above [`MemorySize::threshold`], the largest connections are closed (`memory/eviction.rs`), and clients get no further memory.
 //! The measurement never decides about the data, because it includes the history of the allocator.
 //!
-//! A second task follows changes of the control group's limit.
+//! A second task reports the control group's limit and the memory of the clients to the node.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SHORT_FOR: Duration = Duration::from_secs(2);
 /// Minimum time between two releases of free memory, each of which visits all pages of the allocator.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
-/// Time between two reads of the control group's limit.
+/// Time between two updates of the capacity.
 const RESIZE_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of the task.
@@ -41,7 +41,7 @@ struct Guard {
 
 /// Measures the process regularly, and limits its growth.
 pub async fn run(member: Rc<LocalMember>) {
-    glommio::spawn_local(follow_limit(Rc::clone(&member))).detach();
+    glommio::spawn_local(follow_capacity(Rc::clone(&member))).detach();
 
     let (socket_buffers, size) = (SocketBuffers::find(), member.memory.process.size.get());
     let mut guard = Guard { member, socket_buffers, size, released_at: None, short_at: None };
@@ -55,28 +55,41 @@ pub async fn run(member: Rc<LocalMember>) {
     }
 }
 
-/// Passes a changed limit of the control group to the node and to the other members.
-async fn follow_limit(member: Rc<LocalMember>) {
+/// Keeps the capacity up to date, for the node and for the other members.
+async fn follow_capacity(member: Rc<LocalMember>) {
+    let (mut client_bytes, mut announced) = (0, member.node.borrow().memory_quota().offered());
     loop {
         interval::next(RESIZE_EVERY).await;
-        // This asks the file system of the data directory, which may hang.
-        let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
-        let available = glommio::executor().spawn_blocking(move || memory::available_beside([&wal, &snap])).await;
-
-        let before = member.memory.process.size.get();
-        let size = MemorySize { available: available.unwrap_or(before.available), ..before };
-        if size == before {
-            continue;
+        follow_limit(&member).await;
+        if std::mem::replace(&mut client_bytes, member.memory.client_bytes()) != client_bytes {
+            member.change(|core| core.node.set_client_memory(client_bytes));
         }
 
-        tracing::info!("the limit for memory has changed: ringd may use {} MiB", size.total() >> 20);
-        member.memory.process.size.set(size);
-        member.change(|core| {
-            core.node.set_memory_capacity(size.capacity());
-            core.files.set_memory_max(size.capacity().values);
-        });
-        member.peers.all().iter().for_each(|peer| peer.announce_capacity(&member.node.borrow()));
+        let node = member.node.borrow();
+        if std::mem::replace(&mut announced, node.memory_quota().offered()) != announced {
+            member.peers.all().iter().for_each(|peer| peer.announce_capacity(&node));
+        }
     }
+}
+
+/// Passes a changed limit of the control group to the node.
+async fn follow_limit(member: &LocalMember) {
+    // This asks the file system of the data directory, which may hang.
+    let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
+    let available = glommio::executor().spawn_blocking(move || memory::available_beside([&wal, &snap])).await;
+
+    let before = member.memory.process.size.get();
+    let size = MemorySize { available: available.unwrap_or(before.available), ..before };
+    if size == before {
+        return;
+    }
+
+    tracing::info!("the limit for memory has changed: ringd may use {} MiB", size.total() >> 20);
+    member.memory.process.size.set(size);
+    member.change(|core| {
+        core.node.set_memory_capacity(size.capacity());
+        core.files.set_memory_max(size.capacity().values);
+    });
 }
 
 impl Guard {

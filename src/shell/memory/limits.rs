@@ -72,6 +72,8 @@ pub struct MemoryLimits {
     /// The pool for watches, locks, observers and streams.
     pub watches: Rc<Total>,
     pub watches_bytes_max: u64,
+    /// The connections, without their buffers and calls.
+    pub connections: Rc<Total>,
 }
 
 impl MemoryLimits {
@@ -86,7 +88,13 @@ impl MemoryLimits {
             watches: Rc::default(),
             watches_bytes_max,
             events: Rc::default(),
+            connections: Rc::default(),
         }
+    }
+
+    /// The memory that clients keep for as long as they are connected. Unlike buffers, backpressure can't limit it.
+    pub fn client_bytes(&self) -> u64 {
+        self.connections.bytes() + self.watches.bytes()
     }
 
     /// Whether a response of `bytes` exceeds the limit for all responses together.

@@ -72,10 +72,10 @@ impl MemoryWarnings {
 
     fn update_memory(&self, node: &Node) {
         let (used_bytes, quota) = (node.fixed_memory().total(), node.memory_quota());
-        let (capacity_bytes, quota_bytes) = (quota.capacity().fixed, quota.limit());
+        let (capacity_bytes, quota_bytes) = (quota.offered(), quota.limit());
 
         if has_approached(&self.is_near_capacity, used_bytes, capacity_bytes) {
-            let consequence = match capacity_bytes < quota_bytes {
+            let consequence = match quota.capacity().fixed < quota_bytes {
                 true => "other members have more memory, so this one ends when the keys don't fit",
                 false => "writes that add data fail when the memory is full",
             };

@@ -18,7 +18,9 @@ use crate::wire::tls::{TlsRead, TlsSession, words};
 /// The most plaintext in a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 /// Approximate size of a TLS session with its keys and an incomplete record.
-pub const TLS_SESSION_BYTES: usize = 24 << 10;
+const TLS_SESSION_BYTES: usize = 24 << 10;
+/// The same between two records.
+pub const IDLE_TLS_SESSION_BYTES: usize = 10 << 10;
 
 /// A connection to a client or to another member.
 pub enum Stream {
@@ -127,7 +129,7 @@ impl Stream {
         }
     }
 
-    pub fn is_secure(&self) -> bool {
+    pub const fn is_secure(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
@@ -140,6 +142,11 @@ impl Stream {
     pub fn memory(&self) -> usize {
         let session_bytes = if let Self::Tls(secured) = self { TLS_SESSION_BYTES + secured.accepted } else { 0 };
         SOCKET_BYTES + self.queued_bytes() + session_bytes
+    }
+
+    /// Like [`Self::memory`], while no data is on its way.
+    pub const fn idle_memory(&self) -> usize {
+        SOCKET_BYTES + if self.is_secure() { IDLE_TLS_SESSION_BYTES } else { 0 }
     }
 
     /// See [`Socket::queued_bytes`].

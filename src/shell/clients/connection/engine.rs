@@ -38,6 +38,7 @@ use crate::shell::host::clock;
 use crate::shell::host::ending::die;
 use crate::shell::member::driver::LocalMember;
 use crate::shell::memory::eviction;
+use crate::shell::memory::reservation::{Reservation, Total};
 use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
@@ -107,6 +108,7 @@ struct Connection {
     is_closing: bool,
     entry: TableEntry<'static>,
     _counted: Weak<()>,
+    _memory: Reservation<Total>,
 }
 
 impl Connection {
@@ -314,6 +316,7 @@ impl Engine {
         let connection = Box::new(Connection {
             session: Session::new(calls),
             http2: None,
+            _memory: Reservation::new(&front.member.memory.connections, CONNECTION_BYTES + stream.idle_memory()),
             stream,
             waker: Arc::clone(&conn.results.signal).into(),
             // Received data is processed before more is read.
