@@ -157,6 +157,7 @@ impl Simulation {
             self.maybe_defragment();
             self.maybe_erase();
             self.maybe_resolve_alarm();
+            self.change_client_memory();
         }
 
         if self.operator.task.is_none() {

@@ -34,6 +34,8 @@ const DISARM_PPM: u32 = 300_000;
 const COMPACTION_PPM: u32 = 100_000;
 /// Just below the shortest timeout of a client.
 const WAIT_MAX: Nanos = 6 * SECOND;
+/// How long the alarm may wait for automatic compactions at a healthy member.
+const ALARM_DELAY_MAX: Nanos = 10 * SECOND;
 
 #[derive(Default)]
 pub(crate) struct QuotaState {
@@ -42,6 +44,8 @@ pub(crate) struct QuotaState {
     retention: Option<Retention>,
     /// `None` if the operator ignores the alarm.
     operator: Option<Rng>,
+    /// `None` if the clients take no memory.
+    clients: Option<Rng>,
     processes: [Process; HOSTS_MAX],
 }
 
@@ -55,12 +59,15 @@ struct Process {
     waiting: BTreeMap<ClientToken, Nanos>,
     /// When the quota or the disk has last left no room for a write.
     lacked_room_at: Option<Nanos>,
+    /// Since when the state has exceeded the quota without an alarm.
+    awaits_alarm_since: Option<Nanos>,
 }
 
 impl QuotaState {
     /// The quotas are so low that most runs reach them, and that deletions and compactions make room again.
     pub(crate) fn draw(plan: &Plan, value_bytes: u64) -> Self {
-        let mut state = Self { operator: plan.stream(Feature::Quota), ..Self::default() };
+        let clients = plan.stream(Feature::ManyClients).filter(|_| plan.has(Feature::SmallMemory));
+        let mut state = Self { operator: plan.stream(Feature::Quota), clients, ..Self::default() };
         if let Some(rng) = &mut state.operator {
             state.limits.state_bytes = rng.range(15, 80) * (value_bytes + KEY_BYTES);
         }
@@ -120,6 +127,14 @@ impl Simulation {
         }
     }
 
+    /// Lets clients come to a host, or leave it. Called at each check of the operator.
+    pub(crate) fn change_client_memory(&mut self) {
+        let Some(rng) = &mut self.quotas.clients else { return };
+        let (at, bytes) = (rng.below(self.hosts.len() as u64) as usize, rng.below(self.config.memory.fixed));
+        self.hosts[at].process.iter_mut().for_each(|process| process.node.set_client_memory(bytes));
+        self.announce_capacities();
+    }
+
     /// `ringctl alarm disarm`
     pub(crate) fn disarm(&mut self, host: HostId, token: ClientToken) {
         let alarm = AlarmRecord { member: self.hosts[usize::from(host)].id, kind: AlarmKind::NoSpace };
@@ -153,7 +168,9 @@ impl Simulation {
         let result = match verdict {
             Ok(()) => own.checker.accepts((token, next), &demands),
             Err(Obstacle::OverQuota) => {
-                own.checker.refuses_for_state(demands.state, node.memory_quota().limit() < u64::MAX)
+                // The wait for a compaction can end between two turns, and the alarm begins with the next one.
+                let has_other_reason = own.awaits_alarm_since.is_some() || node.memory_quota().limit() < u64::MAX;
+                own.checker.refuses_for_state(demands.state, has_other_reason)
             }
             Err(Obstacle::PrefixFull(position)) => own.checker.refuses_for_prefix(demands.prefixes[position]),
             Err(_) => Ok(()),
@@ -186,7 +203,7 @@ impl Simulation {
 
     /// Checks the alarm after a turn.
     pub(crate) fn check_quotas(&mut self, host: HostId, effects: &Effects) {
-        let at = usize::from(host);
+        let (at, healthy_time) = (usize::from(host), self.healthy_time(host));
         let process = self.hosts[at].process.as_ref().expect("the process is running");
         let node = &process.node;
         let own = &mut self.quotas.processes[at];
@@ -197,8 +214,13 @@ impl Simulation {
 
         let quota = self.quotas.limits.state_bytes;
         // With a retention, the alarm waits for a compaction.
-        let is_delayed = self.quotas.retention.is_some() && !node.is_over_quota() && !own.checker.has_alarm();
-        let used = if is_delayed { node.quota_bytes().min(quota) } else { node.quota_bytes() };
+        let may_wait = self.quotas.retention.is_some() && !node.is_over_quota() && !own.checker.has_alarm();
+        own.awaits_alarm_since =
+            (may_wait && node.quota_bytes() > quota).then(|| own.awaits_alarm_since.unwrap_or(self.now));
+        let is_delayed =
+            own.awaits_alarm_since.is_some_and(|since| healthy_time.min(self.now - since) <= ALARM_DELAY_MAX);
+
+        let used = if is_delayed { quota } else { node.quota_bytes() };
         let result = own.checker.alarm_is(node.is_over_quota(), used, quota, node.alarms().disarm_count());
         self.fail_on_error(result.map_err(|what| format!("host {host}: {what}")));
     }

@@ -533,7 +533,7 @@ impl Simulation {
     }
 
     /// Tells each running host the capacities of the others, if their memory is or was limited.
-    fn announce_capacities(&mut self) {
+    pub(crate) fn announce_capacities(&mut self) {
         if self.config.memory == MemoryCapacity::UNLIMITED && self.memory_enlarged_at.is_none() {
             return;
         }

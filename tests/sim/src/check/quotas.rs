@@ -92,8 +92,8 @@ impl<Id> QuotaChecker<Id> {
     }
 
     /// Checks 2 and 3. A full memory causes the same error.
-    pub fn refuses_for_state(&self, state: Demand, may_lack_memory: bool) -> CheckResult {
-        let has_reason = state.growth > 0 && (self.has_alarm || state.used > state.quota || may_lack_memory);
+    pub fn refuses_for_state(&self, state: Demand, has_other_reason: bool) -> CheckResult {
+        let has_reason = state.growth > 0 && (self.has_alarm || has_other_reason);
         if has_reason { Ok(()) } else { Err(format!("the quota refuses a write without a reason: {state:?}")) }
     }
 
