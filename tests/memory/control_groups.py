@@ -498,6 +498,21 @@ def small_client_outlasts_a_flood(test):
 
 
 @scenario
+def crowd_stays_while_the_memory_fills(test):
+    (member,) = test.start(1)
+    watch = json.dumps({"create_request": {"key": encode("w" * 1000)}})
+    request = f"POST /v3/watch HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {len(watch)}\r\n\r\n{watch}"
+    with ExitStack() as cleanup:
+        for _ in range(test.memory_mib * 45):
+            connection = cleanup.enter_context(connect(member, "plain"))
+            connection.sendall(request.encode())
+            connection.recv(1000)
+        member.load(60, 100)
+        member.wait_until_idle()
+        assert not member.logged("memory is short")
+
+
+@scenario
 def flag_limits_a_flood_in_a_larger_group(test):
     member = start_for_floods(test, 8, ["--ringd-memory", str(test.memory_mib << 20)])
     send_floods(test, member, ["incomplete bodies", "HTTP/2 streams"])
