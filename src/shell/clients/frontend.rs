@@ -25,9 +25,11 @@ use crate::shell::clients::service::ops::console_keys::Decoder;
 use crate::shell::host::process;
 use crate::shell::host::profiler::Profiler;
 use crate::shell::member::driver::LocalMember;
+use crate::shell::memory::requests::DECOMPRESSIONS_MAX;
 use crate::shell::net::headers::CorsLayer;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::tls::files::TlsContext;
+use crate::shell::net::turns::Turns;
 use crate::shell::searches::{HistoryFiles, Searches};
 use crate::wire::http_request::Limits;
 
@@ -96,6 +98,7 @@ pub struct Frontend {
     /// Number of bytes that were sent to clients.
     pub sent_bytes: Cell<u64>,
 
+    pub decompressions: Turns,
     pub fan_out: FanOut,
     /// Limits the number of large responses to GETs.
     pub large_gets: LargeSlots,
@@ -138,6 +141,7 @@ impl Frontend {
             access: options.access,
             passwords: options.passwords,
             failed_logins: FailedLogins::default(),
+            decompressions: Turns::new(DECOMPRESSIONS_MAX),
             log_clients: options.log_clients,
             etcd_version: options.etcd_version,
             cluster_token: options.cluster_token,

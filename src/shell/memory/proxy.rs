@@ -21,10 +21,10 @@ use crate::shell::host::notify::Notify;
 use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::memory::eviction;
 use crate::shell::memory::pool::{Pool, Share};
-use crate::shell::memory::requests::RequestAccount;
+use crate::shell::memory::requests::{DECOMPRESSIONS_MAX, RequestAccount};
 use crate::shell::memory::size::MemorySize;
 use crate::shell::net::socket::SOCKET_BYTES;
-use crate::shell::net::turns::ClientNetwork;
+use crate::shell::net::turns::{ClientNetwork, Turns};
 
 /// Number of connections that are accepted even while memory is short.
 const SHORT_OF_MEMORY_MAX: usize = 64;
@@ -42,6 +42,7 @@ pub struct ProxyMemory {
     /// The complete requests, watches and renewals of the gRPC proxy.
     pub calls: Rc<Pool>,
     pub responses: Rc<Pool>,
+    pub decompressions: Turns,
     /// The largest message that a client may send.
     message_bytes_max: usize,
     connections: RefCell<Slab<Rc<ConnectionMemory>>>,
@@ -90,7 +91,8 @@ impl ProxyMemory {
 
     pub fn new(requests_bytes: u64, responses_bytes: u64, message_bytes_max: usize) -> Rc<Self> {
         let [bodies, calls, responses] = [requests_bytes, requests_bytes, responses_bytes].map(Pool::new);
-        Rc::new(Self { bodies, calls, responses, message_bytes_max, connections: RefCell::default() })
+        let decompressions = Turns::new(DECOMPRESSIONS_MAX);
+        Rc::new(Self { bodies, calls, responses, decompressions, message_bytes_max, connections: RefCell::default() })
     }
 
     /// Runs `serving`, which owns a new connection. It is dropped if there isn't enough memory for the connection.

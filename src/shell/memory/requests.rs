@@ -20,6 +20,9 @@ pub const FREE_BYTES: usize = 64 << 10;
 const ACCOUNT_BYTES_MIN: usize = 32 << 20;
 /// Number of messages of the maximum size that can be received at the same time.
 const LARGEST_MESSAGES: usize = 4;
+/// Number of long messages that a process decompresses at the same time. Their size isn't known before, so without this limit the
+/// threads could fill the memory before the event loop runs again.
+pub const DECOMPRESSIONS_MAX: usize = 4;
 
 pub type RequestMemory = Reservation<RequestAccount>;
 

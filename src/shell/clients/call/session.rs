@@ -10,8 +10,6 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
@@ -310,18 +308,17 @@ impl Session {
                 continue;
             }
             self.unpacking += 1;
-            // The thread begins the work later, and also if the connection has been closed by then.
-            let is_short = Arc::clone(&self.calls.front.member.memory.process.is_short);
-            let unpacked = glommio::executor().spawn_blocking(move || {
-                if is_short.load(Ordering::Relaxed) {
-                    Err(status::TOO_MANY_REQUESTS)
-                } else {
-                    unpack(&message, message_bytes_max)
-                }
-            });
+
+            let (front, from) = (self.calls.front, self.calls.conn.address.get());
             let account = Rc::clone(&self.calls.conn.requests);
             self.calls.start_work(id, async move {
-                let message = unpacked.await.and_then(|message| {
+                let _turn = front.decompressions.take(from).await;
+                let unpacked = match front.member.memory.process.is_short() {
+                    true => Err(status::TOO_MANY_REQUESTS),
+                    false => glommio::executor().spawn_blocking(move || unpack(&message, message_bytes_max)).await,
+                };
+
+                let message = unpacked.and_then(|message| {
                     // The message counts towards the memory limit for bodies until the session processes it, which has
                     // to wait while the client doesn't read.
                     let memory = Reservation::try_new(&account, message.len())?;

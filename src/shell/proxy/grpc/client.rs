@@ -390,6 +390,7 @@ impl GrpcClient {
                     self.message(id, message)
                 }
                 Ok(Some(Received::Packed(packed))) => {
+                    let _turn = self.shared.memory.decompressions.take(None).await;
                     let unpacked = glommio::executor().spawn_blocking(move || grpc::unpack(&packed, bytes_max)).await;
                     inbox.resume();
                     held = None;
