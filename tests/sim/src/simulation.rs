@@ -423,7 +423,7 @@ impl Simulation {
 
         let (seed, random) = (self.rng.bits(), self.rng.bits());
         let (cluster, now) = (self.cluster, self.now);
-        if self.hosts[at].incarnation > 0 {
+        if self.hosts[at].incarnation > 0 || self.is_too_old_to_join(host) {
             self.hosts[at].config.format_level = FormatLevel::CURRENT;
         }
 
@@ -458,6 +458,14 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses its undamaged disk: {why}"));
             }
         }
+    }
+
+    /// The format level doesn't wait for a member that has never run. Servers then refuse the streams of an older version, and
+    /// tell the operator to upgrade it.
+    fn is_too_old_to_join(&self, host: HostId) -> bool {
+        let Host { id, config, .. } = &self.hosts[usize::from(host)];
+        let mut nodes = (0..self.hosts.len() as HostId).filter_map(|other| self.node(other));
+        nodes.any(|node| node.level_above(*id, Some(config.format_level)).is_some())
     }
 
     fn after_start(&mut self, host: HostId) {

@@ -12,7 +12,7 @@ type FixedRun = (u64, &'static str, &'static [Mark]);
 
 const UPGRADE: &str = "no-rejoin,short-turns,small-member,values-on-disk,defragments,upgrade";
 
-const RUNS: [FixedRun; 13] = [
+const RUNS: [FixedRun; 15] = [
     (4, "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth", &[]),
     (
         6,
@@ -21,6 +21,9 @@ const RUNS: [FixedRun; 13] = [
         &[Mark::Erasure, Mark::FullQuota, Mark::FullPrefix, Mark::CrashDuringSickness],
     ),
     (13, "few-layers,prefix-quotas,short-history,small-memory", &[Mark::FullMemory]),
+    (13, "small-memory,many-clients", &[Mark::FullMemory]),
+    // One member first starts after the others have been upgraded.
+    (202_701_052_005_539, "upgrade", &[Mark::Upgrade]),
     (
         17,
         "archive,auto-bootstrap,comparisons,few-events,short-log",
