@@ -135,11 +135,13 @@ fn renewals_reach_the_leader_while_its_answers_are_late() {
     cluster.send(1, 0, Write::LeaseRenew { id: LeaseId::new(2) });
 
     for seq in 1..50 {
-        cluster.send(1, seq, Write::LeaseRenew { id: ID });
         (0..3).for_each(|node| cluster.input(node, Input::Tick));
         let is_answer = |message: &PeerMessage| message.get_msg_type() == MessageType::MsgReadIndexResp;
         cluster.run_until(|cluster| cluster.messages.iter().any(is_answer));
         cluster.messages.retain(|message| !is_answer(message));
+
+        // A renewal in the first round would reach the leader with each repetition.
+        cluster.send(1, seq, Write::LeaseRenew { id: ID });
     }
     assert!(cluster.has_lease(0));
 
