@@ -95,7 +95,7 @@ fn add_slow_user(instance: &Instance, hash: &str) {
     assert_eq!(instance.connect().post_json("/v3/auth/user/add", &user.to_string()).expect("a response").status, 200);
 }
 
-/// Enables auth, with a user `slow` whose password is the name. A thousand checks of this password take longer than a test waits.
+/// Enables auth, with a user `slow` whose password is the name. The checks of [`guess`] take longer than a test waits.
 fn start_with_slow_user() -> (Instance, Server, GrpcClient) {
     let (instance, server, client) = start(&[]);
     add_slow_user(&instance, &bcrypt::hash("slow", 12).expect("a hash"));
@@ -103,9 +103,10 @@ fn start_with_slow_user() -> (Instance, Server, GrpcClient) {
     (instance, server, client)
 }
 
-/// Returns when the server has queued a thousand wrong passwords.
+/// Returns when the server has queued at least a thousand wrong passwords.
 fn guess(client: &GrpcClient) -> Vec<GrpcCall> {
-    let guesses = (0..1000).map(|number| begin_login(client, "slow", &number.to_string())).collect();
+    let count = 500 * processors().max(2);
+    let guesses = (0..count).map(|number| begin_login(client, "slow", &number.to_string())).collect();
     wait_for_earlier_calls(client);
     guesses
 }
