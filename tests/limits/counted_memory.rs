@@ -18,7 +18,8 @@ use crate::tls::raw::{client_config, connect};
 
 /// The real memory may exceed the count by this factor. Between the capacity and the guard's threshold, there is room for 1.27.
 const REAL_PER_COUNTED_MAX: f64 = 1.2;
-/// The counts include the memory for a deletion and a snapshot. Those of connections are the same for all ciphers and protocols, and may be higher.
+/// The counts include the memory for a deletion and a snapshot. Those of connections are the same for all ciphers and
+/// protocols, and may be higher.
 const COUNTED_PER_REAL_MAX: f64 = 3.0;
 
 type Numbers = std::ops::Range<usize>;
