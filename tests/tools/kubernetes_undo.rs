@@ -378,6 +378,15 @@ fn a_restore_is_not_credited_to_a_field_manager() {
         &ringwal.arg(&shop.test.instance.data_dir).args([SETTINGS, "--decode"]).output().expect("ringwal runs"),
     );
     assert_eq!(log.matches("kubectl").count(), 1, "{log}");
+
+    for (labels, intent) in [(json!({}), "created"), (json!({"age": "new"}), "labels.age = new")] {
+        let metadata = json!({"name": "own", "namespace": "shop", "uid": "1", "labels": labels});
+        shop.run(&format!(
+            "put {SETTINGS}-own {}",
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
+        ));
+        assert_has(&shop.run("log --feed -n 1"), &format!("ConfigMap shop/own {intent}  (rev:"));
+    }
 }
 
 #[test]

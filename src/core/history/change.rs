@@ -14,7 +14,7 @@ use ringd_storage::ids::{LeaseId, MemberId, UnixNanos};
 use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::client::Client;
 use ringd_storage::payload::command::{Command, Proposal};
-use ringd_storage::payload::v3::{Op, Txn, Write};
+use ringd_storage::payload::v3::{Compare, Op, Operand, Relation, Txn, Write};
 use ringd_storage::payload::v3_auth::Change as AuthChange;
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 use ringd_values::objects::Object;
@@ -32,7 +32,7 @@ pub const UNKNOWN_MARKS: [&str; 2] = ["valueUnknown", "prevValueUnknown"];
 /// The fields that mark a change which was only requested, and one whose request may well have failed.
 #[doc(hidden)]
 pub const REQUEST_MARKS: [&str; 2] = ["request", "undecided"];
-/// The field with which a search marks a [restore](LoggedChange::is_restore).
+/// The field that marks a [restore](LoggedChange::is_restore).
 #[doc(hidden)]
 pub const RESTORED: &str = "restored";
 
@@ -130,14 +130,22 @@ impl<'s> LoggedChange<'s> {
         self.has_damaged_value() || UNKNOWN_MARKS.iter().any(|mark| self.details.contains_key(*mark))
     }
 
-    /// Whether ringctl or the console has written an object that a kube-apiserver had stored. Its field managers had no part in that.
+    /// Whether a restore has written an object that a kube-apiserver had stored. Its field managers had no part in that.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_restore(&self, context: &EntryContext<'_>) -> bool {
-        let object = || Object::read(&self.key, self.value.filter(|value| Some(*value) != self.before.as_deref())?);
-        self.api == Some(ApiVersion::V3)
-            && ["ringctl/", "Mozilla/"].iter().any(|name| context.client.program.starts_with(name))
-            && object().is_some_and(|object| object.is_opaque() || object.has_uid())
+    pub fn is_restore(&self) -> bool {
+        self.details.contains_key(RESTORED)
+    }
+
+    /// Adds the mark of a restore. The caller has checked the entry with [`is_from_restore`].
+    pub(super) fn mark_restore(&mut self) {
+        let value = self.value.filter(|value| Some(*value) != self.before.as_deref());
+        if value
+            .and_then(|value| Object::read(&self.key, value))
+            .is_some_and(|object| object.is_opaque() || object.has_uid())
+        {
+            self.details.insert(RESTORED.to_owned(), true.into());
+        }
     }
 
     /// The state before this change of `step`, as `--at` accepts it.
@@ -318,6 +326,10 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         });
     }
 
+    if is_from_restore(step, command) {
+        changes.iter_mut().for_each(LoggedChange::mark_restore);
+    }
+
     let is_request = matches!(step.basis, Basis::Request { .. });
     let refused = match step.basis {
         Basis::Refusal(why) => Some((None, why.to_owned())),
@@ -357,6 +369,23 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         }
     }
     changes
+}
+
+/// Whether an entry has the transaction with which ringctl and the console restore keys. Their other writes have other forms.
+pub(super) fn is_from_restore(step: &ReplayedEntry, command: Option<&Command<'_>>) -> bool {
+    let Some(Command::V3(Write::Txn(txn)) | Command::V3By { write: Write::Txn(txn), .. }) = command else {
+        return false;
+    };
+    let is_guarded_put = |(compare, op): (&Compare<'_>, &Op<'_>)| {
+        matches!((compare.relation, compare.operand), (Relation::Equal, Operand::ModRevision(_)))
+            && matches!(op, Op::Put(put) if put.key == compare.range.key && !put.ignore_lease)
+    };
+
+    let program = Client::decode(step.entry().context).unwrap_or_default().program;
+    ["ringctl/", "Mozilla/"].iter().any(|name| program.starts_with(name))
+        && txn.failure.is_empty()
+        && txn.compares.len() == txn.success.len()
+        && txn.compares.iter().zip(&txn.success).all(is_guarded_put)
 }
 
 fn marks(names: [&str; 2], are_set: [bool; 2]) -> impl Iterator<Item = (String, Value)> {

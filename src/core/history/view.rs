@@ -4,7 +4,7 @@ use ringd_values::objects::{Object, belongs_to, may_belong_to};
 use ringd_values::{Secrets, decode, field_manager, intent, is_routine_key, summary};
 use serde_json::{Map, Value};
 
-use crate::history::change::{ApiVersion, LoggedChange, RESTORED};
+use crate::history::change::{ApiVersion, LoggedChange};
 use crate::history::diffs::put_diffs;
 use crate::history::search::ChangeView;
 use crate::history::undo::DeletionStarts;
@@ -60,7 +60,7 @@ impl ChangeView for HistoryView {
 
         let is_routine = || {
             !change.lacks_value()
-                && !change.details.contains_key(RESTORED)
+                && !change.is_restore()
                 && !change.is_dir
                 && intent(&change.key, change.before.as_deref(), change.value).is_routine
         };
@@ -71,7 +71,7 @@ impl ChangeView for HistoryView {
 
     fn describe(&self, change: &LoggedChange<'_>, line: &mut Map<String, Value>) {
         let (before, after) = (change.before.as_deref(), change.value);
-        let is_restored = change.details.contains_key(RESTORED);
+        let is_restored = change.is_restore();
         if self.has_intents {
             let text = if is_restored { intent_of_restore(change, line) } else { intent_of(change) };
             line.insert("intent".to_owned(), text.into());

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use ringd_cli::decoded;
 use ringd_cli::feed::{self, UndoArguments, request_note};
 use ringd_core::cluster::membership::Membership;
-use ringd_core::history::change::{EntryContext, HistoryPosition, LoggedChange, UNKNOWN_MARKS};
+use ringd_core::history::change::{EntryContext, HistoryPosition, LoggedChange, RESTORED, UNKNOWN_MARKS};
 use ringd_core::history::text::{escape, instant, short_value, shown_value, time_of_day};
 use ringd_core::history::{change, describe};
 use ringd_input::terminal::{self, Color, Layout};
@@ -48,14 +48,14 @@ struct Values {
 }
 
 impl Values {
-    fn of(change: &LoggedChange<'_>, cause: &EntryContext<'_>) -> Option<Self> {
+    fn of(change: &LoggedChange<'_>) -> Option<Self> {
         (change.before.is_some() || change.value.is_some()).then(|| Self {
             key: change.key.to_vec(),
             before: change.before.as_deref().map(<[u8]>::to_vec),
             after: change.value.map(<[u8]>::to_vec),
             removes: change.removes,
             is_comparable: change.refused.is_none() && !change.has_damaged_value(),
-            has_manager: !change.is_restore(cause) && !change.lacks_value(),
+            has_manager: !change.is_restore() && !change.lacks_value(),
         })
     }
 
@@ -106,7 +106,7 @@ impl ChangePrinter {
     pub fn prepare(&self, change: &LoggedChange<'_>, cause: &EntryContext<'_>, members: &Membership) -> PendingChange {
         let line =
             if self.json { Line::Json(change.object(cause, members)) } else { self.line(change, cause, members) };
-        PendingChange { line, values: if self.json || self.decodes { Values::of(change, cause) } else { None } }
+        PendingChange { line, values: if self.json || self.decodes { Values::of(change) } else { None } }
     }
 
     pub fn print(&mut self, change: PendingChange, out: &mut Out) -> io::Result<()> {
@@ -161,6 +161,7 @@ impl ChangePrinter {
         let mut fields = change.details.clone();
         let request = request_note(|mark| fields.shift_remove(mark).is_some());
         let unknown = UNKNOWN_MARKS.map(|mark| fields.shift_remove(mark).is_some());
+        fields.shift_remove(RESTORED);
 
         let number = match change.position {
             HistoryPosition::Index(index) => index.to_string(),

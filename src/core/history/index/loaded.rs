@@ -9,7 +9,7 @@ use ringd_storage::payload::v3::Write;
 
 use super::reader::IndexedChange;
 use crate::cluster::membership::Membership;
-use crate::history::change::{EntryContext, HistoryPosition, LoggedChange, damage, entry_context};
+use crate::history::change::{EntryContext, HistoryPosition, LoggedChange, damage, entry_context, is_from_restore};
 use crate::history::replay::ReplayedEntry;
 use crate::v2::Action;
 
@@ -38,7 +38,7 @@ impl LoadedChange {
         };
         let position = if self.kind.is_v2() { HistoryPosition::Index } else { HistoryPosition::Revision };
 
-        LoggedChange {
+        let mut change = LoggedChange {
             position: position(self.number),
             api: Some(self.found.api),
             action: self.action().into(),
@@ -52,7 +52,11 @@ impl LoadedChange {
             removed_directory: self.directory.as_deref(),
             refused: None,
             details: damage(self.damage[0], self.damage[1]),
+        };
+        if is_from_restore(&self.entry, self.entry.decode_proposal().as_ref().map(|proposal| &proposal.command)) {
+            change.mark_restore();
         }
+        change
     }
 
     pub fn context(&self) -> EntryContext<'_> {

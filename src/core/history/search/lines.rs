@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::{ChangeCursor, ChangeQuery, IndexStop, is_itself, new_object, put_beginning, to_line};
 use crate::cluster::membership::Membership;
-use crate::history::change::{ApiVersion, EntryContext, LoggedChange, RESTORED, entry_context};
+use crate::history::change::{ApiVersion, EntryContext, LoggedChange, entry_context};
 use crate::history::index::{IndexReader, IndexedChange, KeyFilter, LoadedChange, Span};
 
 /// Below a deeper root, the filters of blocks lack the names of namespaces.
@@ -102,13 +102,10 @@ impl ChangeLines {
 
     pub fn line_if_kept(
         &self,
-        mut change: LoggedChange<'_>,
+        change: LoggedChange<'_>,
         context: EntryContext<'_>,
         members: &Membership,
     ) -> Option<Vec<u8>> {
-        if change.is_restore(&context) {
-            change.details.insert(RESTORED.to_owned(), true.into());
-        }
         let is_kept = self.view.as_ref().is_none_or(|view| view.keeps(&change));
         is_kept.then(|| self.line(&change, context, members))
     }
