@@ -394,3 +394,19 @@ fn revisions_before_the_log_are_found_unless_they_are_compacted() {
     api.run("restore --prefix / --at rev:3 --yes");
     assert_eq!(api.get("/config"), good);
 }
+
+#[test]
+fn the_command_in_the_feed_is_one_line_for_any_key() {
+    let test = ToolTest::new();
+    let (api, prefix) = (Api(&test.instance, "3"), "/it's\n\x1b/");
+    ["a", "b"].iter().for_each(|name| api.put(&format!("{prefix}{name}"), "old"));
+    api.run(&format!("del --prefix {prefix}"));
+
+    let mut ringwal = test.command(&*RINGWAL, &["log", "--feed"], &[]);
+    let from_files = all_text(&ringwal.arg(&test.instance.data_dir).arg(prefix).output().expect("ringwal runs"));
+    assert_has(&from_files, r" $'/it\'s\n\x1b/'");
+
+    let line = format!("\"$RINGCTL\" {}", api.undo_commands(&format!(" --prefix {prefix}"))[0]);
+    let output = test.command("bash", &["-c", &line], &[("ETCDCTL_API", "3")]).output().expect("bash runs");
+    assert_has(&all_text(&output), "Restored 2 keys.");
+}

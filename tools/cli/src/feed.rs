@@ -5,8 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_core::history::change::REQUEST_MARKS;
 use ringd_core::history::text::escape;
 use ringd_input::terminal::{self, Layout, item};
-use ringd_storage::log::remedy::quoted;
 use serde_json::Value;
+
+use crate::shell_word;
 
 /// The root of Kubernetes that `--namespace` tries first, and the prefix of all roots.
 pub const DEFAULT_ROOT: &[u8] = b"/registry/";
@@ -25,7 +26,7 @@ impl UndoArguments {
             change["dir"] == true || change["object"].as_str().is_some_and(|name| name.starts_with("Namespace "));
         let accident = Some(&change["accident"]).filter(|accident| accident["count"] != 1 || has_content)?;
         let (since, until) = (accident["since"].as_str()?, accident["until"].as_str()?);
-        let key = self.key.clone().or_else(|| Some(format!(" {}", quoted(other_root(change)?))));
+        let key = self.key.clone().or_else(|| Some(format!(" {}", shell_word(other_root(change)?.as_bytes()))));
         Some(format!(
             "  undo: ringctl restore --since {since} --until {until}{}{}",
             self.options,

@@ -10,3 +10,7 @@ pub mod feed;
 pub mod filters;
 pub mod man;
 pub mod point;
+mod shell;
+
+#[doc(hidden)]
+pub use shell::shell_word;

@@ -8,6 +8,7 @@ use ringd_cli::decoded::{self, HIDDEN, SECRETS_NOTE};
 use ringd_cli::feed::{self, UndoArguments, number};
 pub use ringd_cli::feed::{DEFAULT_ROOT, bytes};
 use ringd_cli::filters;
+use ringd_cli::shell_word;
 use ringd_client::{Client, ClientError, clean_path};
 use ringd_core::history::text::{escape, short_value};
 use ringd_input::terminal::{self, Layout, item};
@@ -16,7 +17,7 @@ use serde_json::Value;
 
 use crate::decode::ValueDecoder;
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
-use crate::output::{eprintln, print, print_bytes, print_diff, shell_word};
+use crate::output::{eprintln, print, print_bytes, print_diff};
 use crate::terminal::stderr_is_terminal;
 use crate::{moment, other_api};
 

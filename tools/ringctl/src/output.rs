@@ -142,9 +142,3 @@ pub fn plain_error(text: &(impl Display + ?Sized)) -> V2Exit {
     eprintln(text);
     V2Exit::BadArguments
 }
-
-/// An argument as a shell needs it, for commands that the user copies.
-pub fn shell_word(word: &[u8]) -> String {
-    let text = String::from_utf8_lossy(word);
-    shlex::Quoter::new().allow_nul(true).quote(&text).expect("only NUL is refused").into_owned()
-}

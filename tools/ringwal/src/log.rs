@@ -9,12 +9,12 @@ use clap::Args;
 use ringd_cli::decoded::{self, SECRETS_NOTE};
 use ringd_cli::feed::UndoArguments;
 use ringd_cli::filters;
+use ringd_cli::shell_word;
 use ringd_core::history::change::{self, ApiVersion, LoggedChange};
 use ringd_core::history::search::Feed;
 use ringd_core::history::select::KeySelection;
 use ringd_core::history::view::HistoryView;
 use ringd_input::terminal::Color;
-use ringd_storage::log::remedy::quoted;
 
 use crate::changes::{ChangePrinter, PendingChange};
 use crate::history::{HistoryReader, TimeSpan, keys_below, no_keys};
@@ -118,8 +118,8 @@ impl LogArgs {
         let filters = self.namespace.iter().map(|name| ("namespace", name.into()));
         let options = paths.chain(filters).chain(self.exclude.iter().map(|prefix| ("exclude", prefix.into())));
         UndoArguments {
-            options: options.map(|(name, value)| format!(" --{name} {}", quoted(&value))).collect(),
-            key: self.keys.first().filter(|key| *key != "/").map(|key| format!(" {}", quoted(key))),
+            options: options.map(|(name, value)| format!(" --{name} {}", shell_word(value.as_bytes()))).collect(),
+            key: self.keys.first().filter(|key| *key != "/").map(|key| format!(" {}", shell_word(key.as_bytes()))),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Prints what a plan would do. The risks come last, where the user reads them before the question.
 
+use ringd_cli::shell_word;
 use serde_json::json;
 
 use super::{Plan, Step, keys};
-use crate::output::{eprintln, list_names, println, shell_word};
+use crate::output::{eprintln, list_names, println};
 
 impl Plan {
     pub(super) fn print(&self, is_json: bool, shows_managed_fields: bool) {

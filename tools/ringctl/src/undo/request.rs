@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringd_cli::filters;
+use ringd_cli::{filters, shell_word};
 use ringd_client::{ClientError, clean_path};
 use ringd_core::history::undo::PlanOptions;
 use ringd_values::{Format, Secrets};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Source;
 use crate::flags::FlagValues;
 use crate::key_history::{ANY_ROOT, DEFAULT_ROOT, HistoryFailure, HistoryKey, MOMENT, bytes};
-use crate::output::{list_names, shell_word};
+use crate::output::list_names;
 
 /// What a command asks of a [`Source`].
 #[derive(Clone)]
