@@ -142,6 +142,8 @@ pub mod tools {
     mod history_retention;
     mod key_history;
     mod kubernetes_accidents;
+    mod kubernetes_hazards;
+    mod kubernetes_store;
     mod kubernetes_undo;
     mod ledger;
     mod old_data;

@@ -55,7 +55,7 @@ pub fn is_requested(query: &[u8]) -> bool {
 /// # Errors
 /// A message that names the parameter.
 pub fn parse(query: &[u8], now: UnixNanos) -> Result<(HistoryRequest, UndoOptions), String> {
-    let (mut options, mut others) = (PlanOptions::default(), Vec::new());
+    let (mut options, mut others) = (PlanOptions { now, ..PlanOptions::default() }, Vec::new());
     let (mut since, mut until, mut has_moment) = (None, None, false);
     for pair in pairs(query) {
         for (name, value) in decoded_pairs(pair)? {

@@ -3,112 +3,12 @@
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use ringd_messages::v3::{KeyValue, PutRequest};
-use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::delete_request;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::common::{ToolTest, history};
+use super::kubernetes_store::{CLAIM, DATABASE, DEFINITION, ENCRYPTED, NAMESPACE, SECRET, Store, VOLUME};
 use super::undo::{Api, assert_has, assert_lacks};
-
-const CLAIM: &str = "persistentvolumeclaims/shop/data";
-const DATABASE: &str = "shop.example/databases/shop/orders";
-const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/databases.shop.example";
-const NAMESPACE: &str = "namespaces/shop";
-const SECRET: &str = "secrets/shop/root";
-const VOLUME: &str = "persistentvolumes/disk";
-const ENCRYPTED: &[u8] = b"k8s:enc:aescbc:v1:key1:\xa5\xa5";
-
-/// The objects below a root. The path of an object is its UID, too.
-struct Store<'t> {
-    api: Api<'t>,
-    client: GrpcClient,
-    root: &'t str,
-}
-
-impl<'t> Store<'t> {
-    fn new(test: &'t ToolTest, root: &'t str) -> Self {
-        Self { api: Api(&test.instance, "3"), client: test.instance.grpc(), root }
-    }
-
-    fn key(&self, path: &str) -> String {
-        format!("{}{path}", self.root)
-    }
-
-    fn put(&self, path: &str, value: impl Into<Vec<u8>>) {
-        self.client
-            .call(&PutRequest { key: self.key(path).into(), value: value.into(), ..PutRequest::default() })
-            .expect("a put");
-    }
-
-    fn create(&self, path: &str, owners: &[&str], spec: Value) {
-        let (reference, namespace) = identify(path);
-        let mut metadata = json!({"name": reference["name"], "namespace": namespace, "uid": path});
-        metadata["ownerReferences"] = owners.iter().map(|owner| identify(owner).0).collect();
-        self.put(path, json!({"apiVersion": reference["apiVersion"], "kind": reference["kind"], "metadata": metadata, "spec": spec}).to_string());
-    }
-
-    fn create_all(&self, paths: &[&str], owners: &[&str]) {
-        paths.iter().for_each(|path| self.create(path, owners, json!({})));
-    }
-
-    fn create_claim(&self, owners: &[&str], policy: &str) {
-        self.create(VOLUME, &[], json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": CLAIM}}));
-        self.create(CLAIM, owners, json!({"volumeName": "disk"}));
-    }
-
-    fn set_metadata(&self, path: &str, name: &str, value: Value) {
-        let mut object = self.get(path);
-        object["metadata"][name] = value;
-        self.put(path, object.to_string());
-    }
-
-    fn mark(&self, path: &str) {
-        self.set_metadata(path, "deletionTimestamp", "2026-01-01T00:00:00Z".into());
-    }
-
-    fn delete(&self, paths: &[&str]) {
-        paths.iter().for_each(|path| drop(self.client.call(&delete_request(&self.key(path), "")).expect("a deletion")));
-    }
-
-    fn find(&self, path: &str) -> Option<KeyValue> {
-        self.client.range(&self.key(path), "").kvs.pop()
-    }
-
-    fn get(&self, path: &str) -> Value {
-        self.find(path).and_then(|kv| serde_json::from_slice(&kv.value).ok()).unwrap_or_default()
-    }
-
-    fn is_live(&self, path: &str) -> bool {
-        self.find(path).is_some() && self.get(path)["metadata"]["deletionTimestamp"].is_null()
-    }
-
-    fn owners(&self, path: &str) -> usize {
-        assert!(self.is_live(path), "{path}");
-        self.get(path)["metadata"]["ownerReferences"].as_array().map_or(0, Vec::len)
-    }
-
-    fn revision(&self, path: &str) -> i64 {
-        self.find(path).unwrap_or_else(|| panic!("{path} is missing")).mod_revision
-    }
-
-    fn now(&self) -> String {
-        format!("rev:{}", self.client.put("now", ""))
-    }
-}
-
-/// A reference to the object at a path, and its namespace.
-fn identify(path: &str) -> (Value, Option<&str>) {
-    let mut parts = Vec::from_iter(path.split('/').filter(|part| *part != "specs"));
-    let version = if parts[0].contains('.') { format!("{}/v1", parts.remove(0)) } else { "v1".to_owned() };
-    let kind = match parts[0] {
-        "minions" => "Node".to_owned(),
-        "geese" => "Goose".to_owned(),
-        plural => plural[..1].to_uppercase() + &plural[1..plural.len() - 1],
-    };
-    let reference = json!({"apiVersion": version, "kind": kind, "name": parts.last(), "uid": path, "controller": true});
-    (reference, (parts.len() == 3).then(|| parts[1]))
-}
 
 /// Runs `controller` again and again during `command`.
 fn with_controller(
@@ -344,7 +244,7 @@ fn a_claim_gets_its_retained_volume_and_a_service_its_port() {
     store.delete(&[NAMESPACE, CLAIM, service, endpoints, VOLUME]);
     allocate("AQ==");
 
-    let output = store.api.fail(&format!("restore --namespace shop --yes --exclude {}", store.key(VOLUME)));
+    let output = store.api.run(&format!("restore --namespace shop --yes --exclude {}", store.key(VOLUME)));
     assert_has(&output, "Restore the PersistentVolume first");
     assert_eq!((store.get(ports)["data"].take(), store.is_live(endpoints)), (json!("AgE="), true));
 

@@ -167,9 +167,13 @@ fn another_identity_is_never_replaced() {
     shop.play("deleted");
     shop.put(CLAIM, other.clone());
 
+    assert_has(
+        &shop.run("restore --namespace shop --yes"),
+        &format!("1 key left out, as the preview has shown: {CLAIM}"),
+    );
     for line in [
         "--namespace shop --yes",
-        &format!("--prefix /registry/ --at {at} --yes"),
+        &format!("--prefix /registry/persistentvolumeclaims/ --at {at} --yes"),
         CLAIM,
         &format!("{CLAIM} --at {at}"),
     ] {
@@ -285,7 +289,7 @@ fn a_claim_without_its_volume_asks_for_a_new_one() {
     let at = shop.now();
     [CLAIM, VOLUME].iter().for_each(|key| shop.delete(key));
 
-    let output = shop.fail(&format!("restore --prefix /registry/ --at {at} --yes"));
+    let output = shop.run(&format!("restore --prefix /registry/ --at {at} --yes"));
     assert_has(&output, "its policy was Delete, so its storage is probably gone");
     assert_has(&output, "its volume is gone or taken, so it gets a new, empty one");
     assert_eq!((shop.field(CLAIM, "phase"), shop.get(VOLUME)), ("Pending".to_owned(), None));

@@ -109,10 +109,42 @@ fn uncertain_values_need_another_option() {
 
     let copy = DirectoryCopy::of(&etcd.data_dir);
     copy.purge_before(first);
-    expect(&copy.path, &format!("--since raft:{first}"), "--exact writes", &["value"]);
+    expect(
+        &copy.path,
+        &format!("--since raft:{first}"),
+        &format!("restore /app/conditional --since raft:{first}"),
+        &["value"],
+    );
     expect(&copy.path, &format!("--since raft:{first} --exact"), "only requests", &["second", "value"]);
 
     flip_bit(&snapshot, snapshot.metadata().unwrap().len() - 1);
     expect(&snapshot, "--prefix", "--ignore-damage", &[]);
     expect(&snapshot, "--prefix --ignore-damage", "damaged at byte", &["second", "value"]);
+}
+
+#[test]
+fn a_snapshot_says_first_that_it_may_be_outdated() {
+    let (job, secret) = ("/registry/jobs/shop/migrate", "/registry/secrets/shop/encrypted");
+    let cluster = started(1, &[]);
+    let (etcd, client) = (&cluster.nodes[0], cluster.grpc(0));
+    play(&mut Recording::load(), &client, "installed");
+    [secret, "/registry/secrets/default/other"]
+        .iter()
+        .for_each(|key| _ = client.put(key, "k8s:enc:aescbc:v1:key1:old"));
+    let snapshot = cluster.save_snapshot(0);
+
+    let (_, text) = restore(etcd, &snapshot, "--namespace shop --dry-run");
+    assert!(text.contains("may be outdated") && !text.contains("before the last deletion"), "{text}");
+
+    let exists = |key| !client.range(key, "").kvs.is_empty();
+    let other_cluster = r#"{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"kube-system","uid":"other"}}"#;
+    for is_other in [false, true] {
+        [job, secret, SETTINGS].iter().for_each(|key| drop(client.call(&delete_request(key, "")).unwrap()));
+        if is_other {
+            client.put("/registry/namespaces/kube-system", other_cluster);
+        }
+        let (is_done, text) = restore(etcd, &snapshot, "--namespace shop --yes");
+        assert!(is_done && text.contains(&format!("ringctl restore {job} --at rev:")), "{text}");
+        assert_eq!([job, secret, SETTINGS].map(exists), [false, !is_other, true], "{text}");
+    }
 }

@@ -71,6 +71,11 @@ pub fn eprintln(line: &(impl Display + ?Sized)) {
     report(&line.to_string());
 }
 
+/// [`eprintln()`] in red, if standard error supports colours.
+pub fn eprintln_highlighted(line: &str) {
+    stderr().colored_line(&[(line, Some(Color::Bad))]).ok();
+}
+
 /// Writes a text with several lines to standard error.
 pub fn eprint_lines(text: &str) {
     stderr().write_all(format!("{text}\n").as_bytes()).ok();

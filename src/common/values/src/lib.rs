@@ -23,9 +23,8 @@ pub use kubernetes::undo;
 pub mod objects {
     pub use crate::kubernetes::keys::{ObjectKey, ROOT, may_belong_to};
     pub use crate::kubernetes::manifest::Manifest;
-    pub use crate::kubernetes::object::{
-        Object, begins_deletion, belongs_to, has_deletion_begun, is_unfinished_job, needed_key,
-    };
+    pub use crate::kubernetes::object::{Object, begins_deletion, belongs_to, has_deletion_begun, needed_key};
+    pub use crate::kubernetes::work::Work;
 }
 
 /// Indentation can multiply the size of a value. If YAML or JSON would be longer, the value is shown as it is stored.

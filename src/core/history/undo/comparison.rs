@@ -2,10 +2,11 @@
 
 use ringd_storage::ids::LeaseId;
 use ringd_values::objects::{Object, has_deletion_begun};
-use ringd_values::undo::{Rules, Scope, Verdict};
+use ringd_values::undo::{Remedy, Rules, Scope, Verdict};
 use serde_json::{Map, Value};
 
 use super::candidates::Version;
+use super::present::Assumed;
 use super::selection::Selection;
 use super::{CurrentKey, PastPage, Present};
 use crate::history::change::{ApiVersion, put_text};
@@ -16,29 +17,32 @@ use crate::history::search::{RESPONSE_BYTES_MAX, new_object};
 /// Approximate limit for the size of a page. It exceeds that of other responses, because each page loads two states.
 const PAGE_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 
-const DIFFERS: &str = "it exists, and differs. To roll it back, use --yaml and kubectl apply";
+const DIFFERS: &str = "it exists, and differs";
 const OLDER: &str = "without its changes in the range, which may have marked it for deletion";
 
 type Line = Map<String, Value>;
 
 impl PastPage<'_> {
     /// Returns a line for each key to write and each blocked key, and the last line. That has the skipped objects, so that clients
-    /// which don't know about them don't write them.
+    /// which don't know about them don't write them. Without `now`, all selected keys count as missing.
     ///
     /// # Errors
     /// [`HistoryError::Unwanted`].
-    pub fn compare(&self, now: &dyn Present, is_wanted: &IsWanted) -> Result<(Vec<Line>, Line), HistoryError> {
+    pub fn compare(&self, now: Option<&dyn Present>, is_wanted: &IsWanted) -> Result<(Vec<Line>, Line), HistoryError> {
         let Selection { query, view, options, candidates, .. } = &self.selection;
         let scope = match options.undoes_deletion {
             _ if view.only_deleted() => Scope::Missing,
             true => Scope::Deletion,
             false => Scope::All,
         };
-        let comparison = Comparison { past: &self.selection, now, rules: Rules::new(&self.selection, now, scope) };
+        let assumed = Assumed(&self.selection);
+        let (now, time) = (now.unwrap_or(&assumed), (options.now.get() / 1_000_000_000).cast_signed());
+        let rules = Rules::new(&self.selection, now, scope, time);
+        let comparison = Comparison { past: &self.selection, now, rules };
         let has_dependents = query.page.is_some() || comparison.brings_dependents(&query.key);
 
         let (mut lines, mut skipped, mut touched) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut bytes, mut compared, mut last) = (0, 0, None);
+        let (mut bytes, mut compared, mut last, mut is_outdated) = (0, 0, None, false);
         for (at, past) in &candidates.keys {
             if !is_wanted() {
                 return Err(HistoryError::Unwanted);
@@ -50,6 +54,7 @@ impl PastPage<'_> {
             if (has_dependents || at.key == query.key)
                 && let Some(line) = comparison.line(at, past)
             {
+                is_outdated = is_outdated || comparison.lacks_deletion(at);
                 bytes += serde_json::to_vec(&line).map_or(0, |line| line.len());
                 if line.contains_key("reason") { skipped.push(line.into()) } else { lines.push(line) }
             }
@@ -62,6 +67,7 @@ impl PastPage<'_> {
         let mut end = self.end.clone();
         end.extend([("compared".to_owned(), compared.into()), ("skipped".to_owned(), Value::Array(skipped))]);
         end.insert("touch".to_owned(), touched.into());
+        end.insert("outdated".to_owned(), is_outdated.into());
         let next = last.filter(|_| compared < candidates.keys.len() || candidates.end.is_some());
         end.extend(next.map(|next| ("next".to_owned(), next.to_string().into())));
         Ok((lines, end))
@@ -83,6 +89,12 @@ impl Comparison<'_> {
         }
     }
 
+    /// Whether a key was deleted after the end of the files.
+    fn lacks_deletion(&self, at: &KeyCursor) -> bool {
+        let is_deleted = |current: CurrentKey| current.value.is_some_and(|value| has_deletion_begun(&value));
+        self.past.surviving.contains(at) && self.now.find(at.api, &at.key).is_none_or(is_deleted)
+    }
+
     /// The line for a key, or `None` if the key stays as it is.
     fn line(&self, at: &KeyCursor, past: &Version) -> Option<Line> {
         let (view, options) = (self.past.view, &self.past.options);
@@ -101,35 +113,54 @@ impl Comparison<'_> {
 
         let v3_value = earlier.as_deref().filter(|_| at.api == ApiVersion::V3);
         let object = v3_value.and_then(|value| Object::read(&at.key, value));
-        let verdict = v3_value
-            .and_then(|_| self.rules.judge(&at.key, current.as_ref().map(|_| current_value.unwrap_or_default())));
+        let live = current.as_ref().map(|_| current_value.unwrap_or_default());
+        let verdict = v3_value.and_then(|_| self.rules.judge(&at.key, live));
 
         // The UID of an encrypted object is unknown, but a key that was never deleted has the same object.
         let is_opaque = object.as_ref().is_some_and(Object::is_opaque);
         let current_created = current.as_ref().filter(|_| is_opaque).map(|current| current.created);
         let is_same_object = current_created == Some(past.created) && !options.undoes_deletion;
 
-        let (mut value, mut notes, mut reason, mut is_risk) = (earlier.clone(), Vec::new(), None, false);
-        let mut obstacle = self.obstacle(at, past, current.as_ref(), earlier.is_some()).map(str::to_owned);
+        let (mut value, mut notes, mut is_risk, mut is_lost) = (earlier.clone(), Vec::new(), false, false);
+        let (mut obstacle, mut remedy) = match self.obstacle(at, past, current.as_ref(), earlier.is_some()) {
+            Some((why, remedy)) => (Some(why.to_owned()), remedy),
+            None => (None, None),
+        };
+        let (mut reason, mut differs) = (None, false);
         match verdict {
             None if is_kept || current.is_some() && options.undoes_deletion => return None,
             Some(_) if is_kept && options.is_exact => return None,
             Some(Verdict::Same) if options.undoes_deletion || !options.is_exact => return None,
             Some(Verdict::Block(why)) if options.is_exact => {
-                (notes, is_risk) = (vec![format!("a risk: {}", cause(&why))], true)
+                (notes, is_risk) = (vec![format!("a risk: {}", cause(&why.text))], true)
             }
             Some(_) if options.is_exact => {}
-            Some(Verdict::Block(_)) if is_same_object => reason = Some(DIFFERS),
-            Some(Verdict::Differs) => reason = Some(DIFFERS),
-            Some(Verdict::Skip(why)) => reason = Some(why),
-            Some(Verdict::LeaveOut(why)) => (reason, is_risk) = (Some(why), true),
-            Some(Verdict::Block(why)) => obstacle = Some(why),
-            Some(Verdict::Write { value: repaired, note, mut risks }) => {
+            Some(Verdict::Block(_)) if is_same_object => (differs, remedy) = (true, Some(Remedy::Exact)),
+            Some(Verdict::Differs) => (differs, remedy) = (true, Some(Remedy::Apply)),
+            Some(Verdict::Skip(why)) => reason = Some(why.to_owned()),
+            Some(Verdict::LeaveOut(why)) => (reason, is_risk, remedy) = (Some(why.to_owned()), true, Some(Remedy::Key)),
+            Some(Verdict::Block(why)) => (obstacle, remedy, is_lost) = (Some(why.text), why.remedy, why.is_lost),
+            Some(Verdict::Write { value: repaired, note, mut risks, is_lost: loses }) => {
                 risks.extend(self.past.older.contains(&at.key).then(|| OLDER.to_owned()));
-                (value, is_risk) = (Some(repaired), !risks.is_empty());
+                (value, is_risk, is_lost) = (Some(repaired), !risks.is_empty(), loses);
                 notes.extend(note.into_iter().chain(risks));
             }
             None | Some(Verdict::Same) => {}
+        }
+        reason = reason.or_else(|| differs.then(|| DIFFERS.to_owned()));
+
+        let is_written = reason.is_none() && obstacle.is_none();
+        match v3_value.filter(|_| is_written || remedy.is_some()).and_then(|_| self.rules.hazard(&at.key, live)) {
+            Some(hazard) if is_written && at.key != self.past.query.key => {
+                (reason, notes) = (Some(format!("{hazard}. It returns only by its own key")), Vec::new());
+                (is_risk, is_lost) = (true, false);
+                remedy = Some(if options.is_exact { Remedy::Exact } else { Remedy::Key });
+            }
+            Some(hazard) => {
+                notes.push(format!("a risk: {hazard}"));
+                is_risk |= is_written;
+            }
+            None => {}
         }
 
         let mut line = new_object(at.api);
@@ -142,12 +173,16 @@ impl Comparison<'_> {
         }
 
         let flag = |is_set: bool| is_set.then_some(Value::Bool(true));
-        put_fields(
-            &mut line,
-            [("root", object.as_ref().map(|object| object.key.root.into())), ("risk", flag(is_risk))],
-        );
+        let fields = [
+            ("root", object.as_ref().map(|object| object.key.root.into())),
+            ("risk", flag(is_risk)),
+            ("lost", flag(is_lost)),
+            ("notes", (!notes.is_empty()).then(|| notes.into())),
+            ("remedy", remedy.map(|remedy| remedy.name().into())),
+        ];
+        put_fields(&mut line, fields);
         if let Some(reason) = reason {
-            put_fields(&mut line, [("reason", Some(reason.into())), ("differs", flag(reason == DIFFERS))]);
+            put_fields(&mut line, [("reason", Some(reason.into())), ("differs", flag(differs))]);
             return Some(line);
         }
 
@@ -169,7 +204,6 @@ impl Comparison<'_> {
             ("leased", flag(past.expires)),
             ("lease", lease(past.lease)),
             ("newLease", lease(self.new_lease(past, current.as_ref()))),
-            ("notes", (!notes.is_empty()).then(|| notes.into())),
             ("obstacle", obstacle.map(Value::from)),
         ];
         put_fields(&mut line, fields);
@@ -186,24 +220,31 @@ impl Comparison<'_> {
     }
 
     /// Why a key can't be written.
-    fn obstacle(&self, at: &KeyCursor, past: &Version, current: Option<&CurrentKey>, has_value: bool) -> Option<&str> {
+    fn obstacle(
+        &self,
+        at: &KeyCursor,
+        past: &Version,
+        current: Option<&CurrentKey>,
+        has_value: bool,
+    ) -> Option<(&str, Option<Remedy>)> {
         let parents = memchr::memchr_iter(b'/', &at.key).skip(1).map_while(|end| self.now.find(at.api, &at.key[..end]));
         let certainty = past.stored.as_ref().map(Certainty::of);
-        match current {
+        let why = match current {
             _ if certainty == Some(Certainty::Unknown) => {
-                Some("its value is older than these files: restore it from a snapshot")
+                "its value is older than these files: restore it from a snapshot"
             }
             _ if certainty == Some(Certainty::Undecided) && !self.past.options.is_exact => {
-                Some("the files don't say whether its last request succeeded. --exact writes the value of that request")
+                return Some(("the files don't say whether its last request succeeded", Some(Remedy::Exact)));
             }
-            _ if !has_value && !past.is_dir() => Some("the earlier value is damaged on this member: ask another one"),
-            Some(current) if current.is_dir => Some("it is a directory now"),
-            Some(_) if past.is_dir() => Some("it is a key with a value now"),
+            _ if !has_value && !past.is_dir() => "the earlier value is damaged on this member: ask another one",
+            Some(current) if current.is_dir => "it is a directory now",
+            Some(_) if past.is_dir() => "it is a key with a value now",
             None if at.api == ApiVersion::V2 && { parents }.any(|parent| !parent.is_dir) => {
-                Some("its directory is a key with a value now")
+                "its directory is a key with a value now"
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        Some((why, None))
     }
 }
 

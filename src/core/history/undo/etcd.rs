@@ -43,7 +43,11 @@ impl<'a> PastPage<'a> {
             let at = json!({"raft": replay.machine.applied, "index": replay.index(), "revision": replay.revision()});
             Ok(PastState { revision: replay.machine.mvcc.revision(), history: Box::new(history), apis: query.apis, at })
         };
-        Self::read_with(&open, RaftIndex::new(u64::MAX), query, view, &(Rc::new(|| true) as IsWanted))
+        let mut page = Self::read_with(&open, RaftIndex::new(u64::MAX), query, view, &(Rc::new(|| true) as IsWanted))?;
+
+        let mut last = EtcdHistory::at(source, None, wanted).ok();
+        page.selection.add_last_state(last.as_mut().map(|history| &*history.replay()));
+        Ok(page)
     }
 }
 
@@ -59,7 +63,8 @@ impl EtcdSource {
     /// Finds the beginning of the last deletion of `key`, or with a suffix, of each key below `key` that ends so. A line has the
     /// `key`, and the moment `before` the deletion.
     ///
-    /// A backup is older than the accident. So a key that has outlived the files counts as deleted after their last state.
+    /// A backup is older than the accident. So a key that has outlived the files counts as deleted after their last state. Its
+    /// line has the field `outdated`.
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -67,7 +72,7 @@ impl EtcdSource {
         self: &Rc<Self>,
         (api, key): (ApiVersion, &[u8]),
         suffix: Option<&[u8]>,
-        now: &dyn Present,
+        now: Option<&dyn Present>,
     ) -> Result<Vec<Value>, HistoryError> {
         let (first, last) = (key.to_vec(), suffix.map(<[u8]>::to_vec));
         let selects = Rc::new(move |key: &[u8]| {
@@ -104,13 +109,15 @@ impl EtcdSource {
                 continue;
             };
             let is_marked = replay.with_value(&kv).is_ok_and(|kv| has_deletion_begun(kv.parts().value));
-            let is_alive = now.find(api, &key).is_some_and(|live| {
+            let is_alive = now.and_then(|now| now.find(api, &key)).is_some_and(|live| {
                 (live.created == created || Certainty::of(&kv) > Certainty::Stored)
                     && !live.value.as_deref().is_some_and(has_deletion_begun)
             });
             if !found.contains_key(&key) || !is_marked && !is_alive {
                 let apis = ApiSet { v2: api == ApiVersion::V2, v3: api == ApiVersion::V3 };
-                found.insert(key.clone(), line(&key, change_number(replay, apis, 0), None));
+                let mut line = line(&key, change_number(replay, apis, 0), None);
+                line["outdated"] = true.into();
+                found.insert(key, line);
             }
         }
         Ok(found.into_values().collect())

@@ -56,6 +56,6 @@ pub fn read_plan(
 ) -> Result<Vec<Vec<u8>>, HistoryError> {
     let past = PastPage::read(dirs, bounds, query, view, is_wanted)?;
     let (mut history, _) = state_at(dirs, bounds, PointInTime::Raft(bounds.1), is_wanted)?;
-    let (steps, end) = past.compare(history.replay(), is_wanted)?;
+    let (steps, end) = past.compare(Some(history.replay()), is_wanted)?;
     Ok(steps.into_iter().chain([end]).map(to_line).collect())
 }

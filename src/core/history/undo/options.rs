@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ringd_storage::ids::UnixNanos;
 use ringd_values::objects::{begins_deletion, may_belong_to};
 use ringd_values::{Secrets, summary};
 use serde_json::{Map, Value};
@@ -29,10 +30,12 @@ pub struct PlanOptions {
     pub only_deleted: bool,
     /// Only keys that were deleted, and objects that are being deleted or whose name another one has taken.
     pub undoes_deletion: bool,
-    /// Write the earlier bytes of objects, whatever the rules say.
+    /// Write the earlier bytes of objects. Of the rules, only that for hazards applies.
     pub is_exact: bool,
     /// Add the difference to each key that exists now.
     pub has_diffs: bool,
+    /// The current time, at which the TTL of a Job may have passed.
+    pub now: UnixNanos,
 }
 
 impl PlanOptions {

@@ -1,15 +1,17 @@
 //! Reads what a page of a plan needs of the history.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::ids::RaftIndex;
-use ringd_values::objects::{ObjectKey, has_deletion_begun, is_unfinished_job};
+use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_values::objects::{Work, has_deletion_begun};
 use serde_json::{Map, Value};
 
 use super::PlanView;
+use super::candidates::Version;
 use super::range::{Entries, Removals};
 use super::selection::{Keys, Selection};
-use crate::history::change::ApiVersion;
-use crate::history::past_keys::{PastKeysQuery, PastState};
+use crate::history::past_keys::{PastKeysQuery, PastState, state_at};
 use crate::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime, Replay};
 use crate::history::search::ApiSet;
 
@@ -32,6 +34,23 @@ impl<'a> PastPage<'a> {
         is_wanted: &IsWanted,
     ) -> Result<Self, HistoryError> {
         Self::read_with(&|| PastState::open(dirs, bounds, query, is_wanted), bounds.1, query, view, is_wanted)
+    }
+
+    /// Like [`PastPage::read`], for files that may end before the present.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub fn read_archive(
+        dirs: &ReadOnlyDirs,
+        bounds: (HistoryStart, RaftIndex),
+        query: &'a PastKeysQuery,
+        view: &'a dyn PlanView,
+        is_wanted: &IsWanted,
+    ) -> Result<Self, HistoryError> {
+        let mut page = Self::read(dirs, bounds, query, view, is_wanted)?;
+        let mut last = state_at(dirs, bounds, PointInTime::Time(UnixNanos::MAX), is_wanted).ok();
+        page.selection.add_last_state(last.as_mut().map(|(history, _)| &*history.replay()));
+        Ok(page)
     }
 
     /// `open` returns the state at the moment of the query.
@@ -76,7 +95,8 @@ impl<'a> PastPage<'a> {
         }
         selection.add_dependents(Keys(entries.history.replay(), revision), is_wanted)?;
 
-        match follow(&mut selection, &mut entries) {
+        let has_gap = revision != entries.history.replay().machine.mvcc.revision();
+        match follow(&mut selection, &mut entries, has_gap) {
             Ok(()) | Err(HistoryError::Missed(_)) => drop(history),
             Err(error) => return Err(error),
         }
@@ -96,8 +116,8 @@ pub(super) fn change_number(replay: &Replay, apis: ApiSet, ahead: u64) -> Value 
     }
 }
 
-/// Continues the replay for what only later changes can tell.
-fn follow(selection: &mut Selection<'_>, entries: &mut Entries<'_>) -> Result<(), HistoryError> {
+/// Continues the replay for what only later changes can tell. `has_gap` says that it stands after the moment.
+fn follow(selection: &mut Selection<'_>, entries: &mut Entries<'_>, has_gap: bool) -> Result<(), HistoryError> {
     let options = &selection.options;
     if selection.query.page.is_none()
         && options.until.is_none()
@@ -107,30 +127,44 @@ fn follow(selection: &mut Selection<'_>, entries: &mut Entries<'_>) -> Result<()
         selection.add_collected(entries)?;
     }
 
-    // A Job that has finished since must not run again.
-    let is_job = |key: &[u8]| ObjectKey::among(key, &["jobs"]).is_some();
-    let jobs = selection.candidates.keys.iter().filter(|(at, _)| at.api == ApiVersion::V3 && is_job(&at.key));
-    let mvcc = &entries.history.replay().machine.mvcc;
-    let mut running = Vec::from_iter(jobs.filter_map(|(at, job)| {
-        let latest = mvcc.get(&at.key, mvcc.revision()).filter(|kv| kv.parts().create_revision.get() == job.created)?;
-        is_unfinished_job(&selection.value(job.stored.as_ref()?)?).then(|| latest.clone())
-    }));
+    // A workload counts as outdated until its deletion shows that its state has lasted.
+    let (mvcc, mut followed, mut changed) = (&entries.history.replay().machine.mvcc, BTreeMap::new(), Vec::new());
+    let mut outdated = BTreeSet::new();
+    for kv in selection.objects() {
+        let work = Work::of(kv.key(), || selection.value(kv).unwrap_or_default());
+        let Some(work) = work.filter(|work| work.hazard().is_some()) else { continue };
 
-    let mut changed = running.clone();
+        let latest = mvcc.get(kv.key(), mvcc.revision());
+        let latest = latest.filter(|latest| Version::of_key(latest).created == Version::of_key(kv).created);
+        if latest.is_some() || has_gap {
+            outdated.insert(kv.key().to_vec());
+        }
+        if let Some(latest) = latest {
+            followed.insert(kv.key().to_vec(), work);
+            changed.push(latest.clone());
+        }
+    }
+    selection.outdated = outdated;
+
     loop {
-        for job in changed {
-            let value = selection.value(&job).unwrap_or_default();
+        for kv in changed {
+            let value = selection.value(&kv).unwrap_or_default();
             let is_deleted = value.is_empty() || has_deletion_begun(&value);
-            if is_deleted || !is_unfinished_job(&value) {
-                running.retain(|other| other.key() != job.key());
-                if !is_deleted {
-                    selection.replace(job);
-                }
+            let Some((earlier, work)) = followed.get(kv.key()).zip(Work::of(kv.key(), || value)) else { continue };
+            if !is_deleted && !earlier.is_outdated_by(&work) {
+                continue;
+            }
+
+            followed.remove(kv.key());
+            if is_deleted {
+                selection.outdated.remove(kv.key());
+            } else if work == Work::FinishedJob && !selection.options.is_exact {
+                selection.replace(kv);
             }
         }
 
-        let Some(step) = (if running.is_empty() { None } else { entries.next(None)? }) else { return Ok(()) };
+        let Some(step) = (if followed.is_empty() { None } else { entries.next(None)? }) else { return Ok(()) };
         let versions = step.done.changes.into_iter().map(|change| change.kv);
-        changed = versions.filter(|kv| running.iter().any(|job| job.key() == kv.key())).collect();
+        changed = versions.filter(|kv| followed.contains_key(kv.key())).collect();
     }
 }

@@ -1,9 +1,10 @@
 //! The state with which a plan compares the earlier keys.
 
 use ringd_storage::ids::LeaseId;
-use ringd_values::undo::CurrentKeys;
+use ringd_values::undo::{CurrentKeys, PastKeys as _, Role};
 
 use super::candidates::Version;
+use super::selection::Selection;
 use crate::history::change::ApiVersion;
 use crate::history::replay::Replay;
 use crate::history::select::with_prefix_range;
@@ -66,5 +67,28 @@ impl Present for Replay {
 
     fn is_unchanged(&self, api: ApiVersion, key: &[u8], modified: u64) -> bool {
         Version::find(&self.machine, api, key).is_some_and(|version| version.modified == modified)
+    }
+}
+
+/// Stands in for a cluster that can't be asked: the selected keys are missing, and those that they need are as they were.
+pub(super) struct Assumed<'a>(pub &'a Selection<'a>);
+
+impl CurrentKeys for Assumed<'_> {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.find(ApiVersion::V3, key)?.value
+    }
+
+    fn visit(&self, _prefix: &[u8], _visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {}
+}
+
+impl Present for Assumed<'_> {
+    fn find(&self, _api: ApiVersion, key: &[u8]) -> Option<CurrentKey> {
+        let earlier = self.0.get(key).filter(|earlier| earlier.role < Role::Selected)?;
+        let (created, modified) = (earlier.created, earlier.modified);
+        Some(CurrentKey { value: Some(earlier.value), is_dir: false, created, modified, lease: LeaseId::NONE })
+    }
+
+    fn has_lease(&self, _lease: LeaseId) -> bool {
+        false
     }
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 use ringd_values::objects::{Object, ObjectKey, belongs_to, has_deletion_begun, needed_key};
-use ringd_values::undo::{Earlier, PastKeys, Role};
+use ringd_values::undo::{CurrentKeys as _, Earlier, PastKeys, Role};
 
 use super::candidates::{Candidates, Version};
 use super::{PlanOptions, PlanView};
 use crate::history::change::ApiVersion;
 use crate::history::past_keys::{KeyCursor, PastKeysQuery};
-use crate::history::replay::{HistoryError, IsWanted, ReadValue, Replay};
+use crate::history::replay::{Certainty, HistoryError, IsWanted, ReadValue, Replay};
 use crate::history::select::with_prefix_range;
 use crate::v3::KeyValue;
 
@@ -40,6 +40,10 @@ pub(super) struct Selection<'a> {
     pub candidates: Candidates,
     /// The encrypted objects that return without their changes in the range.
     pub older: BTreeSet<Vec<u8>>,
+    /// The workloads whose state has changed between the moment and their deletion, or may have.
+    pub outdated: BTreeSet<Vec<u8>>,
+    /// The keys that still exist at the end of the files, which therefore lack any later deletion.
+    pub surviving: BTreeSet<KeyCursor>,
     /// The keys that may be objects. They are from all pages, because the rules for one object read others.
     objects: BTreeMap<Vec<u8>, (KeyValue, Role)>,
     /// The [IDs](Object::ids) of the deleted objects.
@@ -52,13 +56,15 @@ pub(super) struct Selection<'a> {
 impl<'a> Selection<'a> {
     pub fn new(query: &'a PastKeysQuery, view: &'a dyn PlanView, replay: &Replay) -> Self {
         let candidates = Candidates::after(query.page.as_ref().and_then(|page| page.after.clone()));
-        let (older, objects, deleted, affected) = Default::default();
+        let (older, outdated, surviving, objects, deleted, affected) = Default::default();
         Self {
             query,
             view,
             options: view.options(),
             candidates,
             older,
+            outdated,
+            surviving,
             objects,
             deleted,
             affected,
@@ -152,9 +158,10 @@ impl<'a> Selection<'a> {
 
         self.objects.insert(key.to_vec(), (kv.clone(), role));
         if role == Role::Selected {
-            for container in ObjectKey::readings(key).flat_map(|key| key.containers()).filter_map(|key| keys.get(&key))
-            {
-                self.add(container, Role::Context, keys);
+            let containers = ObjectKey::readings(key).flat_map(|key| key.containers());
+            let cluster = ObjectKey::guess(key).map(|key| key.cluster_key());
+            for context in containers.chain(cluster).filter_map(|key| keys.get(&key)) {
+                self.add(context, Role::Context, keys);
             }
             if let Some(needed) = needed_key(key, || self.value(kv)).and_then(|key| keys.get(&key)) {
                 self.add(needed, if self.admits(needed.key()) { Role::Needed } else { Role::Context }, keys);
@@ -197,6 +204,37 @@ impl<'a> Selection<'a> {
         Err(HistoryError::Unwanted)
     }
 
+    /// The objects that may return.
+    pub fn objects(&self) -> impl Iterator<Item = &KeyValue> {
+        self.objects.values().filter(|(_, role)| *role != Role::Context).map(|(kv, _)| kv)
+    }
+
+    /// Notes what the last state of files says about the selected keys. Without that state, all keys may have survived.
+    pub fn add_last_state(&mut self, last: Option<&Replay>) {
+        let objects = self.objects().map(|kv| KeyCursor { key: kv.key().to_vec(), api: ApiVersion::V3 });
+        let survives = |at: &KeyCursor| {
+            last.is_none_or(|last| match self.objects.contains_key(&at.key) {
+                true => last.get(&at.key).is_some_and(|value| !has_deletion_begun(&value)),
+                false => Version::find(&last.machine, at.api, &at.key).is_some(),
+            })
+        };
+        self.surviving = objects.chain(self.candidates.keys.keys().cloned()).filter(survives).collect();
+
+        // etcd's log lacks the keys that were written before it, but its database has them.
+        let Some(last) = last else { return };
+        let clusters =
+            BTreeSet::from_iter(self.objects().filter_map(|kv| Some(ObjectKey::guess(kv.key())?.cluster_key())));
+        for key in clusters {
+            let is_known =
+                |(kv, role): &(KeyValue, Role)| *role != Role::Context || Certainty::of(kv) < Certainty::Unknown;
+            if !self.objects.get(&key).is_some_and(is_known)
+                && let Some(Ok(kv)) = Keys(last, last.machine.mvcc.revision()).get(&key).map(|kv| last.with_value(kv))
+            {
+                self.objects.insert(key, (KeyValue::clone(&kv), Role::Context));
+            }
+        }
+    }
+
     /// Makes a key return as a later version.
     pub fn replace(&mut self, kv: KeyValue) {
         self.objects.entry(kv.key().to_vec()).and_modify(|(earlier, _)| *earlier = kv);
@@ -209,17 +247,19 @@ impl<'a> Selection<'a> {
 
 impl PastKeys for Selection<'_> {
     fn get(&self, key: &[u8]) -> Option<Earlier> {
-        let candidate = || self.candidates.keys.get(&KeyCursor { key: key.to_vec(), api: ApiVersion::V3 });
+        let at = KeyCursor { key: key.to_vec(), api: ApiVersion::V3 };
         let (kv, role) = match self.objects.get(key) {
             Some((kv, role)) => (kv, *role),
-            None => (candidate()?.stored.as_ref()?, Role::Selected),
+            None => (self.candidates.keys.get(&at)?.stored.as_ref()?, Role::Selected),
         };
         let Version { created, modified, .. } = Version::of_key(kv);
-        Some(Earlier { value: self.value(kv).unwrap_or_default(), role: self.role(key, role), created, modified })
+        let (value, is_outdated) =
+            (self.value(kv).unwrap_or_default(), self.outdated.contains(key) || self.surviving.contains(&at));
+        Some(Earlier { value, role: self.role(key, role), created, modified, is_outdated })
     }
 
     fn selected(&self) -> Vec<&[u8]> {
-        let objects = self.objects.iter().filter(|(_, (_, role))| *role != Role::Context).map(|(key, _)| &**key);
+        let objects = self.objects().map(KeyValue::key);
         let others =
             self.candidates.keys.keys().filter(|at| at.api == ApiVersion::V3 && !self.objects.contains_key(&at.key));
         objects.chain(others.map(|at| &*at.key)).collect()

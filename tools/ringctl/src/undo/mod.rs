@@ -59,7 +59,7 @@ pub const V3_FLAGS: &[FlagSpec] = &[
         .in_any_order(),
     switch(&["show-managed-fields"], "with --patch, also compare managedFields and the last-applied copy"),
     switch(&["show-secrets"], "with --yaml, also print Secrets"),
-    switch(&["yaml"], "write nothing, and print the Kubernetes objects for kubectl apply"),
+    switch(&["yaml"], "write nothing, and print the Kubernetes objects of the preview for kubectl apply"),
 ];
 pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(12).0;
 
@@ -68,7 +68,8 @@ Without --at or --since, the command undoes the last deletion of the key or name
 option, it restores one key at once. Otherwise it shows a preview and asks first. It deletes nothing,
 and fails for keys that another client changes at the same time. In API 2, restored keys have no TTL.
 In API 3, existing keys keep their current lease. Deleted Kubernetes objects return with their
-dependents, and live ones stay as they are. `ringctl log --feed` prints the range of an accident.";
+dependents, and live ones stay as they are. Objects that may do harm return only by their own key,
+also with --exact. `ringctl log --feed` prints the range of an accident.";
 
 /// Whether the command shows a preview, instead of restoring one key at once.
 pub fn has_preview(flags: &FlagValues) -> bool {
@@ -94,9 +95,7 @@ pub fn single_step(plan: &Plan, key: &HistoryKey<'_>, seen: Step) -> Result<Step
         None if seen.current > 0 => Ok(seen),
         None => Err(conflict(key)),
         Some(step) => match (&step.reason, &step.obstacle) {
-            _ if step.differs => Err(plan.rollback_advice(&step)),
-            (Some(reason), _) => Err(format!("{name} was not restored: {reason}. --exact writes it anyway")),
-            (_, Some(obstacle)) => Err(format!("{name} was not restored: {obstacle}")),
+            (Some(why), _) | (_, Some(why)) => Err(plan.refusal(&step, why)),
             _ if step.value.is_none() => Err(format!("{name} was a directory: add --prefix --at {moment}")),
             _ if step.current != seen.current => Err(conflict(key)),
             // Without a preview, the user doesn't learn that the key would end with its earlier lease.
@@ -126,10 +125,8 @@ pub fn prepare(plan: &Plan, flags: &FlagValues, is_json: bool) -> Result<Option<
     if flags.is_set("dry-run") {
         return Ok(None);
     }
-    if let Some(step) =
-        plan.steps.iter().find(|step| step.differs && !plan.request.is_prefix && step.key == plan.request.key)
-    {
-        return Err(HistoryFailure::Plain(plan.rollback_advice(step)));
+    if let Some(step) = plan.steps.iter().find(|step| step.differs && plan.is_named(step)) {
+        return Err(HistoryFailure::Plain(plan.refusal(step, "")));
     }
 
     let total = plan.writes().len();

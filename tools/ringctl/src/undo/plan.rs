@@ -14,6 +14,12 @@ use crate::output::eprintln;
 const UNCHECKED: &str = "this member runs an older version of ringd, which doesn't restore Kubernetes objects safely. Upgrade \
                          it, or ask another member";
 
+const OLD_RULES: &str = "warning: this member runs an older version of ringd, whose plan may have objects that do harm, such as \
+                         webhooks, or live claims with --exact. Read the preview, or ask another member";
+
+const OUTDATED: &str =
+    "warning: these files lack the deletion, so their state may be outdated: later changes don't return";
+
 const FROM_REQUESTS: &str = "warning: the files have only requests for this moment. Each key gets the value of its last request that \
                              isn't known to have failed, and keys that the log never names may be missing";
 
@@ -28,6 +34,8 @@ pub struct Plan {
     pub(super) position: Value,
     /// The number of keys that existed at the moment, or were deleted in the range.
     compared: u64,
+    /// Whether keys were deleted after the end of the source. `None` if the member doesn't know hazards.
+    is_outdated: Option<bool>,
 }
 
 impl Plan {
@@ -35,7 +43,7 @@ impl Plan {
     pub fn read(mut source: Source<'_>, key: &HistoryKey<'_>, flags: &FlagValues) -> Result<Self, HistoryFailure> {
         source.check_damage(flags)?;
         let request = PlanRequest::new(&mut source, key, flags)?;
-        let plan = match &request.options.namespace {
+        let mut plan = match &request.options.namespace {
             Some(name) => Self::of_namespace(&mut source, &request, name)?,
             None => Self::of(&mut source, request.clone())?,
         };
@@ -43,19 +51,50 @@ impl Plan {
             return Err(source.explain_missing_key(&request).unwrap_or_else(|| plan.nothing_found(&request.moment)));
         }
 
+        if request.has_manifests && !request.options.is_exact {
+            plan.add_manifests(&mut source)?;
+        }
+
+        let is_outdated = request.lacks_deletion || plan.is_outdated == Some(true);
+        if is_outdated {
+            eprintln(OUTDATED);
+        }
         let reason = match request.since {
             Some(_) => ", before the range",
-            None if request.options.undoes_deletion => ", before the last deletion",
+            None if request.options.undoes_deletion && !is_outdated => ", before the last deletion",
             None => "",
         };
         eprintln(&format!("State at {}{reason}", moment::describe(&plan.position, key.api)));
         if key.api == "3" && moment::is_from_requests(&plan.position) {
             eprintln(FROM_REQUESTS);
         }
+        if plan.is_outdated.is_none() && plan.steps.iter().any(is_object) {
+            eprintln(OLD_RULES);
+        }
         source.warn_if_it_ends_before(
             request.since.as_ref().map_or(&request.moment, |_| request.until.as_deref().unwrap_or("now")),
         );
         Ok(plan)
+    }
+
+    /// Adds the objects for which a manifest is the remedy: live ones that differ, and the one whose key the user has given.
+    fn add_manifests(&mut self, source: &mut Source<'_>) -> Result<(), HistoryFailure> {
+        let key = &self.request.key;
+        let lacks_named =
+            !self.request.is_prefix && !self.steps.iter().any(|step| step.key == *key && step.is_written());
+        if !lacks_named && !self.steps.iter().any(|step| step.differs) {
+            return Ok(());
+        }
+
+        for exact in Self::of(source, self.request.for_exact_values())?.steps.into_iter().filter(Step::is_written) {
+            let is_named = lacks_named && exact.key == *key;
+            match self.steps.binary_search_by(|step| step.key.cmp(&exact.key)) {
+                Ok(at) if is_named || self.steps[at].differs => self.steps[at] = exact,
+                Err(at) if is_named => self.steps.insert(at, exact),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn of_namespace(source: &mut Source<'_>, request: &PlanRequest, name: &str) -> Result<Self, HistoryFailure> {
@@ -78,6 +117,7 @@ impl Plan {
     pub fn of(source: &mut Source<'_>, mut request: PlanRequest) -> Result<Self, HistoryFailure> {
         let invalid = || ClientError::Refused("the server has sent an invalid plan".to_owned());
         let (mut steps, mut touched, mut compared, mut next) = (Vec::new(), Vec::new(), 0, None);
+        let mut is_outdated = None;
         loop {
             let (lines, mut end) = source.page(&request, next.as_deref())?;
             let list = |name: &str| end[name].as_array().into_iter().flatten();
@@ -93,13 +133,17 @@ impl Plan {
             }
             touched.extend(list("touch").filter_map(Value::as_str).map(str::to_owned));
             compared += end["compared"].as_u64().ok_or_else(invalid)?;
+            is_outdated = is_outdated.max(end["outdated"].as_bool());
 
             let text = |name: &str| end[name].as_str().map(str::to_owned);
             request.moment = text("moment").ok_or_else(invalid)?;
             (request.since, request.until, next) = (text("since"), text("until"), text("next"));
             if next.is_none() {
                 steps.sort_by(|one, other| one.key.cmp(&other.key));
-                return Ok(Self { request, steps, touched, position: end["at"].take(), compared });
+                for step in &mut steps {
+                    step.command = step.remedy.map(|remedy| request.command(step, remedy));
+                }
+                return Ok(Self { request, steps, touched, position: end["at"].take(), compared, is_outdated });
             }
         }
     }
@@ -109,6 +153,11 @@ impl Plan {
         let mut steps = Vec::from_iter(self.steps.iter().filter(|step| step.is_written()));
         steps.sort_by_key(|step| step.order);
         steps
+    }
+
+    /// Whether the user has asked for only this key.
+    pub(super) fn is_named(&self, step: &Step) -> bool {
+        !self.request.is_prefix && step.key == self.request.key
     }
 
     fn nothing_found(&self, at: &str) -> HistoryFailure {

@@ -1,10 +1,10 @@
 //! Prints what a plan would do. The risks come last, where the user reads them before the question.
 
-use ringd_cli::shell_word;
+use ringd_values::undo::Remedy;
 use serde_json::json;
 
 use super::{Plan, Step, keys};
-use crate::output::{eprintln, list_names, println};
+use crate::output::{eprintln, eprintln_highlighted, list_names, println};
 
 impl Plan {
     pub(super) fn print(&self, is_json: bool, shows_managed_fields: bool) {
@@ -39,12 +39,11 @@ impl Plan {
         self.warn("had a deletionTimestamp, so other objects may have been gone by then. Without --at, the state before the deletion returns", |step| {
             step.is_written() && step.was_terminating
         });
-        if let Some(step) = self.steps.iter().find(|step| step.differs) {
-            eprintln(&format!(
-                "note: live objects that differ stay as they are. To roll one back: {}",
-                self.rollback_command(step)
-            ));
-        }
+        self.print_losses();
+    }
+
+    pub(super) fn print_losses(&self) {
+        self.steps.iter().filter_map(Step::loss).for_each(|line| eprintln_highlighted(&line));
     }
 
     fn warn(&self, text: &str, applies: impl Fn(&Step) -> bool) {
@@ -54,26 +53,17 @@ impl Plan {
         }
     }
 
-    /// The error if the user has asked for one object, which is live.
-    pub(super) fn rollback_advice(&self, step: &Step) -> String {
-        format!(
-            "{} is a live Kubernetes object, and was not changed. To roll it back: {}",
-            step.name(),
-            self.rollback_command(step)
-        )
-    }
-
-    fn rollback_command(&self, step: &Step) -> String {
-        let option = match &step.object {
-            Some(_) if step.is_kind("Secret") => "--yaml --show-secrets | kubectl apply -f -",
-            Some(_) => "--yaml | kubectl apply -f -",
-            None => "--exact",
-        };
-        format!(
-            "ringctl restore {} --at {}{} {option}",
-            shell_word(&step.key),
-            self.request.moment,
-            self.request.source_options
-        )
+    /// The error if the user has asked for one key, which isn't written. `why` is its reason or its obstacle.
+    pub(super) fn refusal(&self, step: &Step, why: &str) -> String {
+        let (name, risks) = (step.name(), String::from_iter(step.notes.iter().map(|note| format!("; {note}"))));
+        let command =
+            step.command.clone().or_else(|| step.reason.as_ref().map(|_| self.request.command(step, Remedy::Exact)));
+        match command {
+            Some(command) if step.differs => {
+                format!("{name} is a live Kubernetes object, and was not changed{risks}. To roll it back: {command}")
+            }
+            Some(command) => format!("{name} was not restored: {why}{risks}. To restore it anyway: {command}"),
+            None => format!("{name} was not restored: {why}"),
+        }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use ringd_cli::{filters, shell_word};
+use ringd_cli::{filters, point, shell_word};
 use ringd_client::{ClientError, clean_path};
 use ringd_core::history::undo::PlanOptions;
+use ringd_values::undo::Remedy;
 use ringd_values::{Format, Secrets};
 use serde_json::Value;
 
-use super::Source;
+use super::{Source, Step};
 use crate::flags::FlagValues;
 use crate::key_history::{ANY_ROOT, DEFAULT_ROOT, HistoryFailure, HistoryKey, MOMENT, bytes};
 use crate::output::list_names;
@@ -21,6 +22,10 @@ pub struct PlanRequest {
     pub is_prefix: bool,
     pub options: PlanOptions,
     pub(super) skips_leased: bool,
+    /// The objects are printed instead of written.
+    pub(super) has_manifests: bool,
+    /// The source has no deletion to undo, so `moment` is its last state.
+    pub(super) lacks_deletion: bool,
     /// The earlier state. The first page replaces all moments by some that don't depend on the current time.
     pub(super) moment: String,
     /// The range, which takes the place of `moment`.
@@ -48,14 +53,17 @@ impl PlanRequest {
         let path = |name| flags.given(name).map(|path| shell_word(path.as_bytes()));
         let files = path("data-dir")
             .map(|files| files + &path("wal-dir").map_or_else(String::new, |wal| format!(" --wal-dir {wal}")));
+        let damage = if flags.is_set("ignore-damage") { " --ignore-damage" } else { "" };
         let mut request = Self {
-            source_options: files.as_ref().map_or_else(String::new, |files| format!(" --data-dir {files}")),
+            source_options: files.as_ref().map_or_else(String::new, |files| format!(" --data-dir {files}{damage}")),
             log_command: files.map_or_else(|| "ringctl log".to_owned(), |files| format!("ringwal log {files}")),
             api: key.api,
             key: key.key.to_vec(),
             is_prefix,
             options: options(key, flags, at.is_some())?,
             skips_leased: is_prefix && !flags.is_set("leased"),
+            has_manifests: flags.is_set("yaml"),
+            lacks_deletion: false,
             moment: at.unwrap_or_default(),
             since,
             until,
@@ -66,6 +74,7 @@ impl PlanRequest {
                 Some(name) => request.deletion_of_namespace(source, &name)?,
                 None => source.last_deletion(key)?.ok_or_else(|| no_deletion(key, &request.log_command))?,
             };
+            request.lacks_deletion = change["outdated"] == true;
             let before = |name: &str| change[name].as_u64().unwrap_or(0).saturating_sub(1);
             request.moment = match change["before"].as_str() {
                 Some(moment) => moment.to_owned(),
@@ -123,6 +132,32 @@ impl PlanRequest {
             ..self.options.clone()
         };
         Self { options, ..self.clone() }
+    }
+
+    /// The request for the earlier bytes of the selected keys.
+    pub(super) fn for_exact_values(&self) -> Self {
+        Self {
+            options: PlanOptions { is_exact: true, dependents_within: None, ..self.options.clone() },
+            ..self.clone()
+        }
+    }
+
+    /// The command that restores only the key of `step`.
+    pub(super) fn command(&self, step: &Step, remedy: Remedy) -> String {
+        let yaml = if step.is_kind("Secret") { " --yaml --show-secrets" } else { " --yaml" };
+        let remedy =
+            if self.has_manifests && step.object.is_some() && remedy != Remedy::Edit { Remedy::Apply } else { remedy };
+        let end = match remedy {
+            Remedy::Key => String::new(),
+            Remedy::Exact => " --exact".to_owned(),
+            Remedy::Apply => format!("{yaml} | kubectl apply -f -"),
+            Remedy::Edit => yaml.to_owned(),
+        };
+
+        // A dependent may have been deleted after the range.
+        let moment =
+            self.since.as_ref().map_or_else(|| format!("--at {}", self.moment), |since| format!("--since {since}"));
+        format!("ringctl restore {} {moment}{}{end}", shell_word(&step.key), self.source_options)
     }
 
     pub(super) fn history_key(&self) -> HistoryKey<'_> {
@@ -206,10 +241,10 @@ fn options(key: &HistoryKey<'_>, flags: &FlagValues, has_moment: bool) -> Result
         excluded: excluded.collect::<Result<_, HistoryFailure>>()?,
         only_deleted: flags.is_set("deleted"),
         undoes_deletion: !flags.has("at"),
-        // The manifests are made from the whole earlier objects.
-        is_exact: flags.is_set("exact") || flags.is_set("yaml"),
+        is_exact: flags.is_set("exact"),
         has_diffs: flags.is_set("patch"),
-        dependents_within: (key.api == "3" && !flags.is_set("yaml") && !flags.is_set("exact")).then(Vec::new),
+        dependents_within: (key.api == "3" && !flags.is_set("exact")).then(Vec::new),
+        now: point::now(),
         ..PlanOptions::default()
     })
 }

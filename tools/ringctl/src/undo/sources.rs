@@ -33,15 +33,16 @@ pub trait Cluster: Present {
     fn failure(&self) -> Option<ClientError>;
 }
 
+/// Files have no cluster if that can't be asked.
 pub enum Source<'a> {
     Member(&'a mut Client),
-    Archive(ReadOnlyDirs, &'a dyn Cluster),
-    Etcd(EtcdPath, DamageList, &'a dyn Cluster),
+    Archive(ReadOnlyDirs, Option<&'a dyn Cluster>),
+    Etcd(EtcdPath, DamageList, Option<&'a dyn Cluster>),
 }
 
 impl<'a> Source<'a> {
     /// The source of `--data-dir`.
-    pub fn files(path: &str, flags: &FlagValues, cluster: &'a dyn Cluster) -> Result<Self, HistoryFailure> {
+    pub fn files(path: &str, flags: &FlagValues, cluster: Option<&'a dyn Cluster>) -> Result<Self, HistoryFailure> {
         let (directory, wal_dir, damage) =
             (Path::new(path), flags.given("wal-dir").map(Path::new), DamageList::default());
         if let Some(files) = EtcdPath::find(directory, wal_dir, &damage).map_err(unreadable)? {
@@ -111,14 +112,14 @@ impl<'a> Source<'a> {
             Self::Archive(dirs, cluster) => {
                 let (query, options) = local_query(request, first, next)?;
                 let bounds = (HistoryStart::default(), ALL_ENTRIES);
-                let past = PastPage::read(dirs, bounds, &query, &options, &always()).map_err(unreadable)?;
-                to_page(past.compare(*cluster, &always()).map_err(unreadable)?, *cluster)
+                let past = PastPage::read_archive(dirs, bounds, &query, &options, &always()).map_err(unreadable)?;
+                to_page(past.compare(present(*cluster), &always()).map_err(unreadable)?, *cluster)
             }
             Self::Etcd(files, _, cluster) => {
                 let (query, options) = local_query(request, first, next)?;
                 let page = read(files, |source| {
                     options.until.filter(|_| until.is_some()).map(|until| source.check_moment(until)).transpose()?;
-                    PastPage::read_etcd(source, &query, &options)?.compare(*cluster, &always())
+                    PastPage::read_etcd(source, &query, &options)?.compare(present(*cluster), &always())
                 });
                 to_page(page?, *cluster)
             }
@@ -148,7 +149,7 @@ impl<'a> Source<'a> {
             }
             Self::Etcd(files, _, cluster) => {
                 let api = if apis(key).v2 { ApiVersion::V2 } else { ApiVersion::V3 };
-                read(files, |source| source.last_deletions((api, key.key), suffix, *cluster))
+                read(files, |source| source.last_deletions((api, key.key), suffix, present(*cluster)))
             }
             Self::Archive(dirs, _) => {
                 let (apis, key, is_prefix) = (apis(key), key.key.to_vec(), suffix.is_some());
@@ -212,11 +213,18 @@ fn local_query(
 
 type Line = serde_json::Map<String, Value>;
 
-fn to_page((lines, end): (Vec<Line>, Line), cluster: &dyn Cluster) -> Result<(Vec<Value>, Value), HistoryFailure> {
-    match cluster.failure() {
+fn to_page(
+    (lines, end): (Vec<Line>, Line),
+    cluster: Option<&dyn Cluster>,
+) -> Result<(Vec<Value>, Value), HistoryFailure> {
+    match cluster.and_then(Cluster::failure) {
         Some(error) => Err(error.into()),
         None => Ok((lines.into_iter().map(Value::from).collect(), end.into())),
     }
+}
+
+fn present(cluster: Option<&dyn Cluster>) -> Option<&dyn Present> {
+    cluster.map(|cluster| cluster as _)
 }
 
 fn read<T>(

@@ -2,6 +2,7 @@
 
 use ringd_core::history::text::escape;
 use ringd_input::terminal::{self, Layout};
+use ringd_values::undo::Remedy;
 use serde_json::{Value, json};
 
 use crate::key_history::bytes;
@@ -29,6 +30,8 @@ pub struct Step {
     pub current_created: Option<i64>,
     /// The user should read the notes or the reason.
     pub is_risk: bool,
+    /// The data of a volume doesn't return.
+    pub is_lost: bool,
     /// The object is left out because it is live.
     pub differs: bool,
     pub(super) was_leased: bool,
@@ -38,6 +41,9 @@ pub struct Step {
     /// Why a Kubernetes object is left out.
     pub(super) reason: Option<String>,
     pub(super) obstacle: Option<String>,
+    /// How an object that is left out can return, and the command for that.
+    pub(super) remedy: Option<Remedy>,
+    pub(super) command: Option<String>,
     pub(super) notes: Vec<String>,
     pub(super) object: Option<String>,
     pub(super) diff: Option<String>,
@@ -52,12 +58,18 @@ impl Step {
 
     pub(super) fn new(line: &Value, skips_leased: bool) -> Option<Self> {
         let text = |name: &str| line[name].as_str().map(str::to_owned);
+        // Older members name no remedy.
+        let rollback = if line["object"].is_string() { Remedy::Apply } else { Remedy::Exact };
+        let remedy = line["remedy"].as_str().and_then(Remedy::parse).or((line["differs"] == true).then_some(rollback));
         let step = Self {
+            remedy,
             key: bytes(line, "key")?,
             object: text("object"),
             reason: text("reason"),
             root: text("root"),
             is_risk: line["risk"] == true,
+            is_lost: line["lost"] == true,
+            notes: serde_json::from_value(line["notes"].clone()).unwrap_or_default(),
             differs: line["differs"] == true,
             diff: text("diff"),
             short_diff: text("shortDiff"),
@@ -76,7 +88,6 @@ impl Step {
             was_terminating: line["terminating"] == true,
             is_skipped: skips_leased && line["leased"] == true,
             obstacle: text("obstacle"),
-            notes: serde_json::from_value(line["notes"].clone()).unwrap_or_default(),
             family: line["family"].as_u64(),
             stops_deletion: line["stopsDeletion"] == true,
             suspect: text("suspect").unwrap_or_default(),
@@ -122,17 +133,29 @@ impl Step {
         terminal::escape(&notes.join("; "), Layout::OneLine).into_owned()
     }
 
+    /// The line that reports lost data.
+    pub(super) fn loss(&self) -> Option<String> {
+        self.is_lost.then(|| format!("DATA LOST: {}", self.remarks()))
+    }
+
+    /// The key with its remarks, and below it the command if there is one.
+    pub fn lines(&self, action: &str) -> impl Iterator<Item = String> {
+        let first = format!("{action:<7}  {}  {}", self.name(), self.remarks()).trim_end().to_owned();
+        [first].into_iter().chain(self.command.as_ref().map(|command| format!("{:<7}  {command}", "")))
+    }
+
     pub(super) fn print_json(&self) {
-        let Self { object, reason, obstacle, notes, diff, .. } = self;
+        let Self { object, reason, obstacle, notes, diff, command, .. } = self;
         let line = json!({
             "action": self.action(), "key": self.name(), "object": object, "leased": self.was_leased,
-            "terminating": self.was_terminating, "obstacle": obstacle, "diff": diff, "reason": reason, "notes": notes
+            "terminating": self.was_terminating, "obstacle": obstacle, "diff": diff, "reason": reason, "notes": notes,
+            "command": command, "lost": self.is_lost
         });
         println(&line.to_string());
     }
 
     pub(super) fn print(&self, shows_managed_fields: bool) {
-        println(format!("{:<7}  {}  {}", self.action(), self.name(), self.remarks()).trim_end());
+        self.lines(self.action()).for_each(|line| println(&line));
 
         if let Some(diff) = self.short_diff.as_ref().filter(|_| !shows_managed_fields).or(self.diff.as_ref()) {
             print_diff(diff);

@@ -80,7 +80,7 @@ pub fn restore(call: &Invocation) -> V2Result {
 
     let cluster = V2Cluster::new(client.sibling());
     let source = match call.flags.given("data-dir") {
-        Some(archive) => Source::files(archive, &call.flags, &cluster),
+        Some(archive) => Source::files(archive, &call.flags, Some(&cluster)),
         None => Ok(Source::Member(&mut client)),
     };
     let plan = source.and_then(|source| Plan::read(source, &key, &call.flags)).map_err(|failure| exit(&failure))?;

@@ -15,9 +15,12 @@ use super::revisions::compare_revision;
 use super::rpc::{RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::flags::FlagValues;
-use crate::key_history::{self, HistoryFailure, HistoryKey};
+use crate::key_history::{self, DEFAULT_ROOT, HistoryFailure, HistoryKey};
 use crate::output::eprintln;
 use crate::undo::{self, Plan, Report, Source, Step};
+
+const WITHOUT_CLUSTER: &str =
+    "so all selected objects count as deleted. Unlike kubectl apply, kubectl create doesn't change those that exist";
 
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
     let key: &[u8] =
@@ -27,9 +30,29 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
         return restore_at_once(call, &key).await;
     }
 
-    let (is_json, client) = (is_json(call)?, call.client().await?);
+    let is_json = is_json(call)?;
+    let client = match flags.given("data-dir").filter(|_| flags.is_set("yaml")) {
+        None => call.client().await?,
+        Some(files) => match client_that_reads(call, &key).await {
+            Ok(client) => client,
+            Err(error) => {
+                let plan = Plan::read(Source::files(files, flags, None)?, &key, flags)?;
+                let cause = error.text.unwrap_or_default();
+                eprintln(&format!("warning: the cluster can't be read ({cause}), {WITHOUT_CLUSTER}"));
+                return Ok(undo::prepare(&plan, flags, is_json).map(drop)?);
+            }
+        },
+    };
     let plan = with_source(&client, flags, |source| Plan::read(source, &key, flags))?;
     restore_with_preview(&client, &plan, flags, is_json).await
+}
+
+async fn client_that_reads(call: &AsyncInvocation, key: &HistoryKey<'_>) -> Result<RpcClient, V3Error> {
+    let (client, key) = (call.client().await?, if key.key.is_empty() { DEFAULT_ROOT } else { key.key });
+    client
+        .call_once::<RangeResponse>(Method::Range, &RangeRequest { key: key.to_vec(), ..RangeRequest::default() })
+        .await?;
+    Ok(client)
 }
 
 fn with_source(
@@ -38,7 +61,7 @@ fn with_source(
     read: impl FnOnce(Source<'_>) -> Result<Plan, HistoryFailure> + Send,
 ) -> Result<Plan, V3Error> {
     Ok(match flags.given("data-dir") {
-        Some(archive) => with_cluster(client, |cluster| read(Source::files(archive, flags, cluster)?))?,
+        Some(archive) => with_cluster(client, |cluster| read(Source::files(archive, flags, Some(cluster))?))?,
         None => read(Source::Member(&mut http_client(client))),
     }?)
 }
@@ -66,25 +89,27 @@ async fn restore_at_once(call: &AsyncInvocation, key: &HistoryKey<'_>) -> V3Resu
     }
 
     let step = undo::single_step(&plan, key, seen).map_err(V3Error::general)?;
+    let mut report = Report::new(&plan, false);
     let response = if step.family.is_some() {
         for other in
             plan.steps.iter().filter(|other| other.key != key.key && (other.is_written() || other.needs_attention()))
         {
-            let action = if other.is_written() { "with" } else { "without" };
-            eprintln(format!("note: {action} {}  {}", other.name(), other.remarks()).trim_end());
+            other
+                .lines(if other.is_written() { "note: with" } else { "note: without" })
+                .for_each(|line| eprintln(&line));
         }
-
-        let mut report = Report::new(&plan, false);
-        let response = objects::restore(&client, &plan, &call.flags, &mut report).await?;
-        report.result().map_err(V3Error::general)?;
-        response
+        objects::restore(&client, &plan, &call.flags, &mut report).await?
     } else {
         put_if_unchanged(&client, &[&step]).await?
     };
+
+    if response.succeeded {
+        undo::print_notes(&step, key.api);
+    }
+    report.result().map_err(V3Error::general)?;
     if !response.succeeded {
         return Err(V3Error::general(key_history::conflict(key)));
     }
-    undo::print_notes(&step, key.api);
 
     let put = response.responses.into_iter().find_map(|op| match op.response {
         Some(ResponseOpKind::ResponsePut(put)) => Some(put),

@@ -113,6 +113,12 @@ impl<'k> ObjectKey<'k> {
         Some(self.other(NAMESPACES, self.namespace?))
     }
 
+    /// The key of the Namespace `kube-system`. It can't be deleted, so its UID identifies the cluster.
+    #[must_use]
+    pub fn cluster_key(&self) -> Vec<u8> {
+        self.other(NAMESPACES, "kube-system")
+    }
+
     /// The name of the CustomResourceDefinition of the object.
     pub(super) fn definition(&self) -> Option<String> {
         Some(format!("{}.{}", self.resource.rsplit('/').next()?, self.group()?))

@@ -12,6 +12,7 @@ pub(crate) mod secret;
 mod table;
 pub mod undo;
 mod wire;
+pub(crate) mod work;
 
 use std::slice::EscapeAscii;
 

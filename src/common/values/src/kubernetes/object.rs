@@ -79,10 +79,16 @@ impl<'a> Object<'a> {
     /// Whether a controller has created the object, and not a person.
     #[must_use]
     pub fn is_generated(&self) -> bool {
+        self.is_default() || self.is_transient() || controller(&self.head).is_some()
+    }
+
+    /// Whether Kubernetes creates such an object in each new namespace.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
         match (self.key.resource, self.key.name) {
             ("configmaps", "kube-root-ca.crt") => true,
-            ("serviceaccounts", "default") if has_only_a_name(&self.whole()) => true,
-            _ => self.is_transient() || controller(&self.head).is_some(),
+            ("serviceaccounts", "default") => has_only_a_name(&self.whole()),
+            _ => false,
         }
     }
 
@@ -170,13 +176,4 @@ pub fn has_deletion_begun(value: &[u8]) -> bool {
 #[must_use]
 pub fn begins_deletion(before: &[u8], after: Option<&[u8]>) -> bool {
     after.is_none_or(has_deletion_begun) && !has_deletion_begun(before)
-}
-
-/// Whether a Job would run if it were restored.
-#[must_use]
-pub fn is_unfinished_job(value: &[u8]) -> bool {
-    let is_final =
-        |condition: &Value| condition["status"] == "True" && matches!(text(&condition["type"]), "Complete" | "Failed");
-    read(value, Part::Whole)
-        .is_some_and(|job| job["kind"] == "Job" && !items(&job["status"]["conditions"]).any(is_final))
 }

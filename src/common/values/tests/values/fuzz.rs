@@ -63,7 +63,13 @@ struct OneKey<'a>(&'a [u8], &'a [u8]);
 
 impl PastKeys for OneKey<'_> {
     fn get(&self, key: &[u8]) -> Option<Earlier> {
-        (key == self.0).then(|| Earlier { value: self.1.to_vec(), role: Role::Named, created: 1, modified: 1 })
+        (key == self.0).then(|| Earlier {
+            value: self.1.to_vec(),
+            role: Role::Named,
+            created: 1,
+            modified: 1,
+            is_outdated: true,
+        })
     }
 
     fn selected(&self) -> Vec<&[u8]> {
@@ -72,7 +78,10 @@ impl PastKeys for OneKey<'_> {
 }
 
 fn judge(key: &[u8], past: &[u8], current: Option<&[u8]>) -> Option<Verdict> {
-    Rules::new(&OneKey(key, past), &NoKeys, Scope::All).judge(key, current)
+    let past = OneKey(key, past);
+    let rules = Rules::new(&past, &NoKeys, Scope::All, 0);
+    assert!(rules.hazard(key, current).is_none_or(|hazard| !hazard.contains("--")));
+    rules.judge(key, current)
 }
 
 #[test]

@@ -34,6 +34,8 @@ const MISSING_PODS: &str = "note: Kubernetes may not replace the Pods that were 
 struct Promise {
     /// The preview has shown a risk.
     is_risk: bool,
+    /// The preview has shown that its data is lost.
+    is_lost: bool,
     attempts: u32,
     /// The revision of the last write.
     revision: Option<i64>,
@@ -65,8 +67,8 @@ pub async fn restore(
     let (request, is_exact) = (&preview.request, preview.request.options.is_exact);
     let may_go_on = request.since.is_some() || !request.is_prefix || steps.iter().any(|step| step.stops_deletion);
     let takes_more = may_go_on && !is_exact && !request.options.only_deleted;
-    let promises =
-        steps.iter().map(|step| (step.key.clone(), Promise { is_risk: step.is_risk, ..Promise::default() })).collect();
+    let promise = |step: &Step| Promise { is_risk: step.is_risk, is_lost: step.is_lost, ..Promise::default() };
+    let promises = steps.iter().map(|step| (step.key.clone(), promise(step))).collect();
     let mut writer =
         Writer { client, flags, preview, report, promises, takes_more, last_response: TxnResponse::default() };
 
@@ -185,7 +187,7 @@ impl Writer<'_> {
             let promise = self.promises.entry(step.key.clone()).or_default();
             promise.revision = Some(revision_of(&response.header));
             self.report.record::<RpcError>(step, Ok(true))?;
-            if step.is_risk && !promise.is_risk {
+            if step.is_risk && !promise.is_risk || step.is_lost && !promise.is_lost {
                 self.report.fail(step, format!("it is back, but not as in the preview: {}", step.remarks()));
             }
         }
@@ -225,7 +227,11 @@ impl Writer<'_> {
                     format!("it keeps being deleted{client}, probably by {}. Stop or pause that program", step.suspect)
                 }
                 None if step.is_written() => "it wasn't written, because objects keep changing".to_owned(),
-                None if !step.needs_attention() => continue,
+                // Nothing is missing without it, as with a Job whose TTL has passed meanwhile.
+                _ if !step.needs_attention() => {
+                    self.report.forget(step);
+                    continue;
+                }
                 _ => format!("it has changed since the preview: {}", step.remarks()),
             };
             self.report.fail(step, why);

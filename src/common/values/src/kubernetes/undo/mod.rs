@@ -1,9 +1,10 @@
 //! Decides how a deleted Kubernetes object returns.
 //!
 //! A restore writes behind the kube-apiserver's back, so nothing checks the object, and controllers act on whatever it says. So
-//! these rules only undo deletions. `obstacles` finds the objects that would do harm, `repairs` removes the state that has become
-//! untrue, and `owners` puts each object after its owners.
+//! these rules only undo deletions. `obstacles` finds the objects that would do harm, and `hazards` those that may. `repairs`
+//! removes the state that has become untrue, and `owners` puts each object after its owners.
 
+mod hazards;
 mod obstacles;
 mod owners;
 mod repairs;
@@ -14,11 +15,13 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+pub use obstacles::{Obstacle, Remedy};
 pub use owners::Rank;
 
 use super::declared::{declared, is_terminating};
-use super::keys::{CLAIMS, ENDPOINTS, NODES, SERVICES};
+use super::keys::{CLAIMS, ENDPOINTS, SERVICES};
 use super::object::{NODE_PORTS, Object, uid};
+use super::work::has_expired;
 use super::{Part, read};
 
 /// The keys as they are now. A value that can't be read is empty.
@@ -42,6 +45,8 @@ pub struct Earlier {
     pub role: Role,
     pub created: u64,
     pub modified: u64,
+    /// The source doesn't show that the object was in this state when it was deleted.
+    pub is_outdated: bool,
 }
 
 /// Why a restore knows an earlier object.
@@ -65,12 +70,12 @@ pub enum Verdict {
     Differs,
     /// Nothing is missing without the object. Has the reason.
     Skip(&'static str),
-    /// The operator may miss the object. Has the reason and the remedy.
+    /// The operator may miss the object, which returns by its own key. Has the reason.
     LeaveOut(&'static str),
-    /// The object would do harm. Has the reason and the remedy.
-    Block(String),
-    /// `risks` say where the result differs from what the operator may expect.
-    Write { value: Vec<u8>, note: Option<String>, risks: Vec<String> },
+    /// The object would do harm.
+    Block(Obstacle),
+    /// `risks` say where the result differs from what the operator may expect. `is_lost` says that a volume's data doesn't return.
+    Write { value: Vec<u8>, note: Option<String>, risks: Vec<String>, is_lost: bool },
 }
 
 /// The objects that a restore is about.
@@ -88,6 +93,8 @@ pub struct Rules<'a> {
     past: &'a dyn PastKeys,
     now: &'a dyn CurrentKeys,
     scope: Scope,
+    /// The current Unix time in seconds.
+    time: i64,
     owners: owners::Owners<'a>,
     returning: Answers<bool>,
     evidence: Answers<Option<bool>>,
@@ -109,16 +116,16 @@ impl<T: Clone> Answers<T> {
 }
 
 impl<'a> Rules<'a> {
-    pub fn new(past: &'a dyn PastKeys, now: &'a dyn CurrentKeys, scope: Scope) -> Self {
+    pub fn new(past: &'a dyn PastKeys, now: &'a dyn CurrentKeys, scope: Scope, time: i64) -> Self {
         let (returning, evidence, holders) = Default::default();
-        Self { past, now, scope, owners: owners::Owners::new(past), returning, evidence, holders }
+        Self { past, now, scope, time, owners: owners::Owners::new(past), returning, evidence, holders }
     }
 
-    /// `None` if neither the earlier nor the current value is an object.
+    /// `None` if neither the earlier nor the current value is an object. The caller also has to ask for a [hazard](Self::hazard).
     pub fn judge(&self, key: &[u8], current: Option<&[u8]>) -> Option<Verdict> {
         let earlier = self.past.get(key)?;
         let Some(object) = Object::read(key, &earlier.value) else {
-            return Object::read(key, current?).map(|_| Verdict::Block(obstacles::OTHER_UID.to_owned()));
+            return Object::read(key, current?).map(|live| Verdict::Block(obstacles::other_uid(&live.key)));
         };
         if (object.key.resource, object.key.name) == ("ranges", NODE_PORTS) {
             return Some(self.reserve_ports(&object.key, current).unwrap_or(Verdict::Same));
@@ -127,6 +134,10 @@ impl<'a> Rules<'a> {
         Some(match self.refusal(&object, earlier.role, current) {
             // The line of the object that needs this one has the consequence.
             Some(_) if earlier.role == Role::Needed => Verdict::Same,
+            // The claim reports the loss of its volume.
+            Some(Verdict::Block(obstacle)) if obstacle.is_lost && self.claim_returns(&object) => {
+                Verdict::Block(Obstacle { is_lost: false, ..obstacle })
+            }
             Some(verdict) => verdict,
             None => self.repair(&object, current),
         })
@@ -136,8 +147,10 @@ impl<'a> Rules<'a> {
     fn returns(&self, key: &[u8]) -> bool {
         self.returning.get(key, || {
             self.past.get(key).filter(|earlier| earlier.role != Role::Context).is_some_and(|earlier| {
-                let is_written = |object| self.refusal(&object, earlier.role, self.now.get(key).as_deref()).is_none();
-                Object::read(key, &earlier.value).is_some_and(is_written)
+                let current = self.now.get(key);
+                let is_accepted = |object| self.refusal(&object, earlier.role, current.as_deref()).is_none();
+                Object::read(key, &earlier.value).is_some_and(is_accepted)
+                    && (earlier.role == Role::Named || self.hazard(key, current.as_deref()).is_none())
             })
         })
     }
@@ -152,20 +165,20 @@ impl<'a> Rules<'a> {
             Some(_) if self.scope == Scope::Missing || past.is_null() && current == Some(object.bytes) => Verdict::Same,
             Some(_) if is_transient && role != Role::Named => Verdict::Same,
             _ if is_transient => Verdict::Skip("it only describes what was running"),
-            Some(live) if live.is_null() || past.is_null() => Verdict::Block(obstacles::UNKNOWN_UID.to_owned()),
+            Some(live) if live.is_null() || past.is_null() => Verdict::Block(obstacles::unknown_uid()),
             Some(live) if uid(live) == uid(&past) && !is_terminating(live) => match self.scope {
                 Scope::All if !is_equal(live) => Verdict::Differs,
                 _ => self.lost_volume(&object.key, live).map_or(Verdict::Same, Verdict::Block),
             },
-            _ if object.key.resource == NODES && role != Role::Named => {
-                Verdict::LeaveOut("a kubelet registers its Node itself. To restore the Node, give its key")
+            _ if object.key.resource == "jobs" && has_expired(&past, self.time) => {
+                Verdict::Skip("it has finished, and its TTL has passed")
             }
             _ if is_terminating(&past) && self.scope == Scope::Deletion && role == Role::Selected => {
-                Verdict::LeaveOut("its deletion had begun earlier. To restore it, give its key")
+                Verdict::LeaveOut("its deletion had begun earlier")
             }
             Some(live) if uid(live) != uid(&past) => match object.is_generated() && object.key.resource != CLAIMS {
                 true if is_equal(live) => Verdict::Skip("a controller has created an equal one"),
-                _ => Verdict::Block(obstacles::OTHER_UID.to_owned()),
+                _ => Verdict::Block(obstacles::other_uid(&object.key)),
             },
             _ => Verdict::Block(self.obstacle(object, &past, live.is_some())?),
         })

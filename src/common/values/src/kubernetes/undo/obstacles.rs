@@ -1,4 +1,5 @@
-//! Finds the objects that would harm the cluster. Each message ends with the remedy.
+//! Finds the objects that would harm the cluster. No message names an option, because the user would add it to a
+//! command that selects more than this object. Clients make a command for one key from the [`Remedy`].
 //!
 //! One object that the kube-apiserver can't read fails all lists and watches of its kind. The configuration of the kube-apiserver
 //! isn't in the store, so the current objects serve as evidence of what it can read.
@@ -11,36 +12,95 @@ use crate::kubernetes::keys::{CLAIMS, DEFINITIONS, NODES, ObjectKey, SERVICES, V
 use crate::kubernetes::object::Object;
 use crate::kubernetes::{Encryption, Part, items, read, text};
 
-pub(super) const OTHER_UID: &str =
-    "an object with another UID has this name now. To give it the earlier settings, use --yaml and kubectl apply";
-pub(super) const UNKNOWN_UID: &str = "it exists, and can't be read here, so it may be another object with this name, or being \
-                                      deleted. Look at it with kubectl. To overwrite it with the earlier one, use --exact";
+/// Why an object isn't written.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// The cause, and possibly a second sentence with what the operator has to do first.
+    pub text: String,
+    pub remedy: Option<Remedy>,
+    /// The data of a volume is gone.
+    pub is_lost: bool,
+}
+
+/// How a restore of only one key brings its object back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    Key,
+    /// With the earlier bytes.
+    Exact,
+    /// As a manifest for kubectl.
+    Apply,
+    /// As a manifest that the operator changes first.
+    Edit,
+}
+
+impl Remedy {
+    const ALL: [Self; 4] = [Self::Key, Self::Exact, Self::Apply, Self::Edit];
+
+    /// The name in a plan.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Exact => "exact",
+            Self::Apply => "apply",
+            Self::Edit => "edit",
+        }
+    }
+
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|remedy| remedy.name() == name)
+    }
+}
+
+impl Obstacle {
+    pub(super) fn new(text: impl Into<String>, remedy: Option<Remedy>) -> Self {
+        Self { text: text.into(), remedy, is_lost: false }
+    }
+}
+
+pub(super) fn other_uid(key: &ObjectKey<'_>) -> Obstacle {
+    // The UID is what matters about these, and kubectl can't change it.
+    let needs_uid = matches!(key.resource, CLAIMS | VOLUMES) || key.other(key.resource, key.name) == key.cluster_key();
+    let remedy = if needs_uid { Remedy::Exact } else { Remedy::Apply };
+    Obstacle::new("an object with another UID has this name now", Some(remedy))
+}
+
+pub(super) fn unknown_uid() -> Obstacle {
+    let text = "it exists, and can't be read here, so it may be another object with this name, or being deleted. Look at it with \
+                kubectl first";
+    Obstacle::new(text, Some(Remedy::Exact))
+}
 
 impl Rules<'_> {
     /// `past` is the whole object. `exists` says that its deletion hasn't ended.
-    pub(super) fn obstacle(&self, object: &Object<'_>, past: &Value, exists: bool) -> Option<String> {
+    pub(super) fn obstacle(&self, object: &Object<'_>, past: &Value, exists: bool) -> Option<Obstacle> {
         let key = &object.key;
-        let own = match key.resource {
-            _ if past.is_null() && Encryption::of(object.bytes).is_none() => {
-                "it can't be decoded, so it may have been marked for deletion. Use --exact, with --at before its deletion began"
+        Some(match key.resource {
+            _ if past.is_null() && Encryption::of(object.bytes).is_none() => Obstacle::new(
+                "it can't be decoded, so it may have been marked for deletion. Choose a moment before its deletion began",
+                Some(Remedy::Exact),
+            ),
+            "pods" if exists => {
+                Obstacle::new("its containers are being stopped. Repeat the restore when it is gone", None)
             }
-            "pods" if exists => "its containers are being stopped. Repeat the restore when it is gone",
             VOLUMES if !exists && deletes_storage(past) => {
-                "its policy was Delete, so its storage is probably gone. If it isn't, print the volume with --yaml, set the \
-                 policy Retain, and use kubectl apply"
+                let text = "its policy was Delete, so its storage is probably gone. If it isn't, set the policy Retain in its \
+                            manifest";
+                Obstacle { is_lost: true, ..Obstacle::new(text, Some(Remedy::Edit)) }
             }
-            CLAIMS if self.missing_volume(key, past).is_some_and(|volume| !deletes_storage(&volume)) => {
-                "its volume was deleted, but the storage was retained. Restore the PersistentVolume first"
-            }
+            CLAIMS if self.missing_volume(key, past).is_some_and(|volume| !deletes_storage(&volume)) => Obstacle::new(
+                "its volume was deleted, but the storage was retained. Restore the PersistentVolume first",
+                None,
+            ),
             _ => {
-                return self
-                    .deleted_container(key)
+                return (self.deleted_container(key).map(|text| Obstacle::new(text, None)))
                     .or_else(|| self.retired_encryption(key, object.bytes))
                     .or_else(|| self.retired_version(key, past))
                     .or_else(|| self.taken_address(key, past));
             }
-        };
-        Some(own.to_owned())
+        })
     }
 
     fn deleted_container(&self, key: &ObjectKey<'_>) -> Option<String> {
@@ -53,7 +113,7 @@ impl Rules<'_> {
             && is_ending(&namespace)
         {
             return Some(format!(
-                "the namespace {name} is being deleted, with all that is in it. Restore that first, with --namespace {name}"
+                "the namespace {name} is being deleted, with all that is in it. Restore that namespace first"
             ));
         }
 
@@ -77,9 +137,18 @@ impl Rules<'_> {
     }
 
     /// A claim can return too late to stop the deletion of its volume.
-    pub(super) fn lost_volume(&self, key: &ObjectKey<'_>, claim: &Value) -> Option<String> {
+    pub(super) fn lost_volume(&self, key: &ObjectKey<'_>, claim: &Value) -> Option<Obstacle> {
+        let text = "it exists, but its volume was deleted. Check whether the storage still exists";
         self.missing_volume(key, claim)
-            .map(|_| "it exists, but its volume was deleted. Check whether the storage still exists".to_owned())
+            .map(|volume| Obstacle { is_lost: deletes_storage(&volume), ..Obstacle::new(text, None) })
+    }
+
+    /// Whether the restore writes the claim of a volume.
+    pub(super) fn claim_returns(&self, volume: &Object<'_>) -> bool {
+        let claim = &volume.whole()["spec"]["claimRef"];
+        volume.key.resource == VOLUMES
+            && self
+                .returns(&volume.key.other(CLAIMS, &format!("{}/{}", text(&claim["namespace"]), text(&claim["name"]))))
     }
 
     /// Whether a live object has a form of storage. `None`, also from `is_same`, means that there is no evidence.
@@ -94,7 +163,7 @@ impl Rules<'_> {
         })
     }
 
-    fn retired_encryption(&self, key: &ObjectKey<'_>, value: &[u8]) -> Option<String> {
+    fn retired_encryption(&self, key: &ObjectKey<'_>, value: &[u8]) -> Option<Obstacle> {
         fn prefix(value: &[u8]) -> Option<&[u8]> {
             Some(Encryption::of(value)?.prefix)
         }
@@ -106,15 +175,18 @@ impl Rules<'_> {
             self.is_in_use(&key.other(key.resource, ""), own.unwrap_or(b"plain"), is_same).or_else(in_other_kinds)?;
 
         (!is_in_use).then(|| match Encryption::of(value) {
-            Some(Encryption { provider, key, .. }) => format!(
-                "it is encrypted with the {provider} key {key}, which no object of its kind uses now. Make sure that the \
-                 EncryptionConfiguration of each kube-apiserver has this key, and use --exact"
-            ),
-            None => "it isn't encrypted, but all objects of its kind are now. Use --yaml and kubectl apply".to_owned(),
+            Some(Encryption { provider, key, .. }) => {
+                let text = format!(
+                    "it is encrypted with the {provider} key {key}, which no object of its kind uses now. First make sure that \
+                     the EncryptionConfiguration of each kube-apiserver has this key"
+                );
+                Obstacle::new(text, Some(Remedy::Exact))
+            }
+            None => Obstacle::new("it isn't encrypted, but all objects of its kind are now", Some(Remedy::Apply)),
         })
     }
 
-    fn retired_version(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
+    fn retired_version(&self, key: &ObjectKey<'_>, object: &Value) -> Option<Obstacle> {
         let version = text(&object["apiVersion"]);
         let retired = match key.definition() {
             Some(name) => {
@@ -139,23 +211,24 @@ impl Rules<'_> {
             }
             None => return None,
         };
-        Some(format!(
-            "the version {retired} is no longer stored. Print it with --yaml, convert it, and use kubectl apply"
+        Some(Obstacle::new(
+            format!("the version {retired} is no longer stored. Convert its manifest"),
+            Some(Remedy::Edit),
         ))
     }
 
     /// The message doesn't name the other object, because the user may not be allowed to read it.
-    fn taken_address(&self, key: &ObjectKey<'_>, object: &Value) -> Option<String> {
-        let remedy = match key.resource {
-            SERVICES => "To let Kubernetes choose a new one, use --yaml and kubectl apply",
-            NODES => "Restart its kubelet, which then registers a new Node",
+    fn taken_address(&self, key: &ObjectKey<'_>, object: &Value) -> Option<Obstacle> {
+        let (advice, remedy) = match key.resource {
+            SERVICES => ("Kubernetes can choose a new one", Some(Remedy::Apply)),
+            NODES => ("Restart its kubelet, which then registers a new Node", None),
             _ => return None,
         };
 
         let (all, own) = (key.other(key.resource, ""), key.sibling(key.resource, key.name));
         let is_taken = |address: &String| self.holder(&all, address, addresses).is_some_and(|holder| holder != own);
         let address = addresses(object).into_iter().find(is_taken)?;
-        Some(format!("another {} has the {address} now. {remedy}", text(&object["kind"])))
+        Some(Obstacle::new(format!("another {} has the {address} now. {advice}", text(&object["kind"])), remedy))
     }
 }
 

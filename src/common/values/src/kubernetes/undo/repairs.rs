@@ -5,11 +5,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::obstacles::{deletes_storage, node_ports};
-use super::{Rules, Verdict};
+use super::{Obstacle, Remedy, Rules, Verdict};
 use crate::kubernetes::declared::{BINDING, is_chosen, is_terminating};
 use crate::kubernetes::edit::Stored;
 use crate::kubernetes::keys::{CLAIMS, NAMESPACES, ObjectKey, SERVICES, VOLUMES};
 use crate::kubernetes::object::{Object, uid};
+use crate::kubernetes::work::is_finished;
 use crate::kubernetes::{Encryption, items, text};
 
 const FINALIZERS: [&str; 2] = ["metadata", "finalizers"];
@@ -22,7 +23,7 @@ impl Rules<'_> {
     pub(super) fn repair(&self, object: &Object<'_>, current: Option<&[u8]>) -> Verdict {
         let mut risks = Vec::new();
         if object.key.namespace_key().is_some_and(|namespace| self.stays_deleted(&namespace)) {
-            risks.push("its namespace is missing: --namespace restores that".to_owned());
+            risks.push("its namespace is missing".to_owned());
         }
 
         let (value, note) = match Encryption::of(object.bytes) {
@@ -32,11 +33,17 @@ impl Rules<'_> {
             ),
             None => (self.revive(object, current, &mut risks), current.map(|_| "its deletion is stopped".to_owned())),
         };
+        let volume_name = |value: &[u8]| {
+            (object.key.resource == CLAIMS).then(|| Some(Stored::read(value)?.at(&["spec", "volumeName"]).clone()))
+        };
         match value {
-            Some(value) => Verdict::Write { value, note, risks },
-            None => {
-                Verdict::Block("it is stored in a form that can't be adjusted. Use --yaml and kubectl apply".to_owned())
-            }
+            Some(value) => Verdict::Write {
+                is_lost: volume_name(&value) != volume_name(current.unwrap_or(object.bytes)),
+                value,
+                note,
+                risks,
+            },
+            None => Verdict::Block(Obstacle::new("it is stored in a form that can't be adjusted", Some(Remedy::Apply))),
         }
     }
 
@@ -122,6 +129,7 @@ impl Rules<'_> {
             value: ranges.bytes,
             note: Some("reserves the node ports".to_owned()),
             risks: Vec::new(),
+            is_lost: false,
         })
     }
 }
@@ -147,7 +155,7 @@ fn stop_deletion(key: &ObjectKey<'_>, object: &mut Stored) -> Option<()> {
 
 /// The containers and addresses of a deleted Pod are gone. One that has finished stays finished.
 fn unschedule(pod: &mut Stored) -> Option<()> {
-    if matches!(text(pod.at(&["status", "phase"])), "Succeeded" | "Failed") {
+    if is_finished(&pod.object) {
         return ["podIP", "podIPs"].into_iter().try_for_each(|name| pod.remove(&["status", name]));
     }
 
