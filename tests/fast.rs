@@ -143,6 +143,7 @@ pub mod tools {
     mod key_history;
     mod kubernetes_accidents;
     mod kubernetes_hazards;
+    mod kubernetes_manifests;
     mod kubernetes_store;
     mod kubernetes_undo;
     mod ledger;

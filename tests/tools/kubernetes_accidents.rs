@@ -243,6 +243,7 @@ fn a_claim_gets_its_retained_volume_and_a_service_its_port() {
     allocate("AgA=");
     store.delete(&[NAMESPACE, CLAIM, service, endpoints, VOLUME]);
     allocate("AQ==");
+    assert_lacks(&store.api.run("restore --namespace shop --yaml"), "RangeAllocation");
 
     let output = store.api.run(&format!("restore --namespace shop --yes --exclude {}", store.key(VOLUME)));
     assert_has(&output, "Restore the PersistentVolume first");

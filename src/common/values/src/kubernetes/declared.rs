@@ -89,7 +89,7 @@ pub(crate) fn remove_managed_fields(object: &mut Value) {
 }
 
 /// Removes fields from the object at a JSON pointer.
-fn remove(object: &mut Value, parent: &str, names: &[&str]) {
+pub(super) fn remove(object: &mut Value, parent: &str, names: &[&str]) {
     if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
         fields.retain(|name, _| !names.contains(&name.as_str()));
     }
