@@ -44,11 +44,12 @@ export const shortYaml = yaml =>
 	);
 
 /**
- * Rolls a live object back through the kube-apiserver, with its admission checks and its audit log. An encrypted one has no YAML.
- * @type {(key: string, object: string | undefined, moment: string) => string}
+ * The command that restores only one key. `moment` has its option, and `remedy` is that of a step in a plan.
+ * @type {(key: string, object: string | undefined, moment: string, remedy: string) => string}
  */
-export function rollbackCommand(key, object, moment) {
+export function restoreCommand(key, object, moment, remedy) {
 	const word = /^[\w./:@-]+$/.test(key) ? key : `'${key.replaceAll("'", "'\\''")}'`;
-	const secrets = object?.startsWith('Secret ') ? ' --show-secrets' : '';
-	return `ringctl restore ${word} --at ${moment} ${object ? `--yaml${secrets} | kubectl apply -f -` : '--exact'}`;
+	const yaml = object?.startsWith('Secret ') ? ' --yaml --show-secrets' : ' --yaml';
+	const end = { exact: ' --exact', apply: `${yaml} | kubectl apply -f -`, edit: yaml }[remedy] ?? '';
+	return `ringctl restore ${word} ${moment}${end}`;
 }

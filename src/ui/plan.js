@@ -27,6 +27,8 @@ import { bytesOf, search } from './history.js';
  * @property {boolean} [stopsDeletion] The object exists, but is being deleted.
  * @property {string} [suspect] Who may be deleting the object.
  * @property {boolean} [risk] The user should read the notes or the reason.
+ * @property {boolean} [lost] The data of a volume doesn't return.
+ * @property {string} [remedy] How ringctl restores an object that is left out: `key`, `exact`, `apply` or `edit`.
  * @property {boolean} [differs] The object is skipped because it exists.
  * @property {number} [currentCreated] The revision that created the encrypted object which is in the way.
  */
@@ -47,6 +49,12 @@ export const isObject = step => step.family !== undefined;
 
 /** @type {(step: Step) => boolean} */
 export const isWritable = step => !step.obstacle && !step.reason;
+
+/**
+ * Whether the user may miss a key that isn't written.
+ * @type {(step: Step) => boolean}
+ */
+export const isLeftOut = step => Boolean(step.obstacle || (step.reason && step.risk));
 
 /** @type {(query: Query, signal: AbortSignal) => Promise<Plan>} */
 export async function readPlan(query, signal) {

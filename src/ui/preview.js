@@ -1,9 +1,9 @@
-// Shows the plan of a restore with its risks first, and afterwards the result.
+// Shows the plan of a restore with its risks first, and afterwards the result. Lost data precedes both.
 
 import { unified } from './diff.js';
 import { ago, count, el, plain, plural, shown, time, toBytes, toUrl } from './dom.js';
-import { rollbackCommand } from './kubernetes.js';
-import { isWritable } from './plan.js';
+import { restoreCommand } from './kubernetes.js';
+import { isLeftOut, isWritable } from './plan.js';
 
 /** @typedef {import('./plan.js').Plan} Plan */
 /** @typedef {import('./plan.js').Step} Step */
@@ -32,6 +32,22 @@ const listOf = (label, steps, row) =>
 function warning(steps, text, row) {
 	const sentence = `${plural(steps.length, 'key')} ${text}.`;
 	return steps.length > 0 && el('div.warning', el('p', sentence), row && listOf(sentence, steps, row));
+}
+
+/**
+ * The command for a key that is left out. A dependent may have been deleted after the end of a range.
+ * @type {(plan: Plan, step: Step) => unknown}
+ */
+function command({ query, at }, { key, object, remedy }) {
+	const moment = query.since ? `--since ${query.since}` : `--at rev:${at.revision}`;
+	return remedy && el('code.command', shown(restoreCommand(key, object, moment, remedy)));
+}
+
+/** @type {(steps: Step[]) => unknown} */
+export function losses(steps) {
+	const lost = steps.filter(step => step.lost);
+	const sentence = `The data of ${plural(lost.length, 'volume')} is lost.`;
+	return lost.length > 0 && el('div.loss', el('h3', sentence), listOf(sentence, lost, step => [describe(step)]));
 }
 
 /** @type {(plan: Plan, chosen: Step[]) => HTMLElement} */
@@ -65,15 +81,16 @@ export function preview(plan, chosen, unticked, toggle) {
 		return [
 			isOffered(step) ? el('label', el('input', { ...box, change: () => toggle(step) }), el('b', action)) : el('b', action),
 			describe(step, steps.length === 1),
-			step.differs && el('code.command', shown(rollbackCommand(step.key, step.object, `rev:${plan.at.revision}`)))
+			command(plan, step)
 		];
 	}
 
 	const harmless = steps.filter(step => !step.obstacle && !step.risk && !step.differs);
 	const skipped = harmless.filter(step => !isOffered(step));
 	return [
-		warning(steps.filter(step => step.obstacle), 'cannot be restored. Options such as --yaml belong to ringctl restore', row),
-		warning(steps.filter(step => step.risk && !step.obstacle && !step.differs), 'to check first', row),
+		warning(steps.filter(step => step.obstacle), 'cannot be restored', row),
+		warning(steps.filter(step => step.risk && step.reason && !step.differs), 'left out, because of a risk', row),
+		warning(steps.filter(step => step.risk && isWritable(step)), 'to check first', row),
 		warning(steps.filter(step => step.differs), 'changed since then. A live object can only be rolled back with kubectl', row),
 		warning(skipped.filter(isWritable), 'had a lease or a TTL, and will be skipped'),
 		warning(chosen.filter(step => step.leased && !step.newLease), 'had a lease or a TTL, but will never expire'),
@@ -84,12 +101,16 @@ export function preview(plan, chosen, unticked, toggle) {
 }
 
 /** @type {(writer: import('./writer.js').Writer, plan: Plan, hasEnded: boolean) => unknown[]} */
-export function result({ written, changed, problems }, plan, hasEnded) {
+export function result({ written, changed, problems, lost }, plan, hasEnded) {
 	const keys = plural(written.size, 'key');
+	const isSettled = (/** @type {Step} */ { key }) => written.has(key) || problems.some(problem => problem.key === key);
+	const leftOut = plan.steps.filter(step => isLeftOut(step) && !isSettled(step));
 	return [
+		losses([...lost.values()]),
 		hasEnded && !problems.length ? el('p', el('b', `Restored ${keys}.`)) : el('p.problem', `The restore has failed after writing ${keys}.`),
 		plan.touch.size > 0 && el('p', 'If Pods stay missing, restart kube-controller-manager, or use kubectl rollout restart.'),
-		warning(problems, 'to check', step => [el('b', isWritable(step) ? 'new risk' : 'failed'), describe(step)]),
-		warning(changed, 'changed after the preview', step => [el('b', 'kept'), describe(step)])
+		warning(problems, 'to check', step => [el('b', isWritable(step) ? 'new risk' : 'failed'), describe(step), command(plan, step)]),
+		warning(changed, 'changed after the preview', step => [el('b', 'kept'), describe(step)]),
+		warning(leftOut, 'left out, as in the preview', step => [el('b', step.obstacle ? 'blocked' : 'skip'), describe(step), command(plan, step)])
 	];
 }

@@ -2,7 +2,7 @@
 
 import { button, dialog, el, field, plain, plural, put, toBytes } from './dom.js';
 import { isObject, isWritable, readPlan } from './plan.js';
-import { preview, result, summary } from './preview.js';
+import { losses, preview, result, summary } from './preview.js';
 import { Writer } from './writer.js';
 
 /** @typedef {import('./history.js').Query} Query */
@@ -54,7 +54,7 @@ export function restoreDialog(title, queryOf) {
 	function show(plan) {
 		const chosen = plan.steps.filter(isWanted);
 		offered = chosen.length ? plan : null;
-		put(status, summary(plan, chosen));
+		put(status, losses(plan.steps), summary(plan, chosen));
 		put(lists, preview(plan, chosen, unticked, step => toggle(plan, step)));
 		put(accept, offered ? `Restore ${plural(chosen.length, 'key')}` : 'Preview');
 	}

@@ -7,7 +7,7 @@ import { loadDiff } from './diff.js';
 import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, utc } from './dom.js';
 import { bytesOf, search } from './history.js';
 import { folder, parentOf } from './keys.js';
-import { namespacesOf, rollbackCommand, rootsAround } from './kubernetes.js';
+import { namespacesOf, restoreCommand, rootsAround } from './kubernetes.js';
 import { openRestore } from './restore.js';
 
 const LIMIT = 200;
@@ -212,7 +212,7 @@ async function showChange(box, change, isHidden, filter, hasUndo, signal) {
 			change.directory && [' The whole directory ', shown(toBytes(change.directory)), ' was deleted.']
 		),
 		difference,
-		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(rollbackCommand(key, change.object, momentOf(change, 0))))),
+		isLive && change.object && el('p', 'To go back to this value: ', el('code.command', shown(restoreCommand(key, change.object, `--at ${momentOf(change, 0)}`, 'apply')))),
 		el(
 			'p.actions',
 			change.accident?.count > 1 ? singleChanges(change, filter) : isDeletion(change) && namespaceDeletions(change),

@@ -2,7 +2,7 @@
 
 import { Failure, call, request, write } from './api.js';
 import { count, pause, toUrl } from './dom.js';
-import { isObject, isWritable, readPlan } from './plan.js';
+import { isLeftOut, isObject, isWritable, readPlan } from './plan.js';
 
 /** @typedef {import('./plan.js').Plan} Plan */
 /** @typedef {import('./plan.js').Step} Step */
@@ -78,6 +78,8 @@ export class Writer {
 	changed = [];
 	/** @type {Step[]} Why the restore has failed. */
 	problems = [];
+	/** @type {Map<string, Step>} The claims and volumes whose data is lost. */
+	lost = new Map();
 	/** @type {Map<string, number>} Has each key that the restore is responsible for. */
 	#attempts = new Map();
 	/** @type {Map<string, Step>} Written objects with a risk. */
@@ -99,6 +101,7 @@ export class Writer {
 	async run(preview, isWanted) {
 		const chosen = preview.steps.filter(isWanted);
 		for (const step of chosen) this.#attempts.set(step.key, 0);
+		for (const step of preview.steps) if (step.lost && !isWritable(step)) this.lost.set(step.key, step);
 		if (!chosen.some(isObject)) return this.#write(chosen);
 
 		// A deletion that was under way may have taken more objects since the preview. Other new deletions aren't part of this undo.
@@ -108,8 +111,11 @@ export class Writer {
 		const objects = await this.#afterSweep(preview, isDue);
 		await this.#write([...chosen.filter(step => !isObject(step)), ...objects]);
 
-		const failed = await this.#check(preview, isDue);
-		for (const step of chosen) if (step.risk) this.#risks.delete(step.key);
+		// What the preview has announced isn't a failure.
+		const leftOut = new Set(preview.steps.filter(isLeftOut).map(step => step.key));
+		const failed = (await this.#check(preview, isDue)).filter(step => !leftOut.has(step.key) || this.written.has(step.key));
+		for (const step of failed) if (step.lost) this.lost.set(step.key, step);
+		for (const step of chosen) if (step.risk && (step.lost || !this.#risks.get(step.key)?.lost)) this.#risks.delete(step.key);
 		this.problems = [...failed, ...this.#risks.values()];
 	}
 
@@ -171,6 +177,7 @@ export class Writer {
 				if (revision !== null) {
 					this.written.set(step.key, revision);
 					if (step.risk) this.#risks.set(step.key, step);
+					if (step.lost) this.lost.set(step.key, step);
 				} else if (isObject(step)) isOutdated = true;
 				else this.changed.push(step);
 			}
@@ -193,8 +200,8 @@ export class Writer {
 			const { steps, begun } = await this.#planAgain(preview);
 
 			const due = steps.filter(isDue);
-			const lost = due.filter(step => this.#attempts.get(step.key) === ATTEMPTS_MAX);
-			if (due.length && !lost.length) {
+			const hopeless = due.filter(step => this.#attempts.get(step.key) === ATTEMPTS_MAX);
+			if (due.length && !hopeless.length) {
 				await this.#write(due);
 				lastWrite = performance.now();
 				continue;
@@ -202,8 +209,12 @@ export class Writer {
 
 			// This also precedes a failure, because a repeated undo wouldn't know these workloads.
 			for (const key of untouched.splice(0)) await touch(key);
-			if (lost.length) return lost.map(keepsBeingDeleted);
-			if (begun - lastWrite >= QUIET_MS) return steps.filter(step => !isWritable(step) && !step.differs && this.#isProblem(step));
+			if (hopeless.length) return hopeless.map(keepsBeingDeleted);
+			if (begun - lastWrite < QUIET_MS) continue;
+
+			// Nothing is missing without these, as with a Job whose TTL has passed meanwhile.
+			for (const step of steps) if (step.reason && !step.risk && !step.differs) this.written.delete(step.key);
+			return steps.filter(step => !isWritable(step) && !step.differs && this.#isProblem(step));
 		}
 	}
 
@@ -211,7 +222,7 @@ export class Writer {
 	#isProblem({ key, obstacle, risk, currentCreated }) {
 		// The UID of an encrypted object is unreadable, so only its revision shows that it is the restored one.
 		if (obstacle) return !currentCreated || currentCreated !== this.written.get(key);
-		return this.written.has(key) || (risk && this.#attempts.has(key));
+		return risk && this.#attempts.has(key);
 	}
 }
 

@@ -14,6 +14,7 @@ const ROOT: &str = "/clusters/blue/";
 const UNDO: &str = "Undo the deletion of Namespace shop";
 const WEB: &str = "deployments/shop/web";
 const REPLICAS: &str = "replicasets/shop/web-7bfb86f5d5";
+const EPHEMERAL: &str = "persistentvolumeclaims/shop/web-0-scratch";
 const SECRET: &str = "secrets/shop/db";
 
 /// A member whose namespace `shop` is deleted.
@@ -245,4 +246,46 @@ fn a_deletion_that_goes_on_after_the_preview_is_undone() {
 
     let touched = shop.get("jobs/shop/migrate").expect("it stays");
     assert_eq!((touched.version, touched.value), (job.version + 1, job.value));
+}
+
+#[test]
+fn lost_data_comes_first_and_is_no_failure() {
+    let (browser, instance) = (Browser::start(), Instance::new());
+    let mut shop = Shop { browser, _server: instance.start(), instance };
+    let mut recording = recording_in(&shop.instance, ROOT);
+    recording.play(&shop.instance.grpc(), "changed");
+
+    let volume = json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pv-1", "uid": "1"},
+        "spec": {"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "shop", "name": "data"}},
+    });
+    let mut ephemeral = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "web-0-scratch", "namespace": "shop", "uid": "2", "ownerReferences": [{"kind": "Pod", "name": "web-0"}]},
+    });
+    let keys = [("persistentvolumes/pv-1", &volume), (EPHEMERAL, &ephemeral)].map(|(name, object)| {
+        put(&mut shop.instance.connect(), &format!("{ROOT}{name}"), object.to_string().as_bytes());
+        format!("{ROOT}{name}")
+    });
+
+    let end = recording.0.iter().position(|change| matches!(change, Change::Delete(key) if key.ends_with(SECRET)));
+    for key in keys {
+        recording.0.insert(end.expect("a deletion"), Change::Delete(key));
+    }
+    recording.play(&shop.instance.grpc(), "deleted");
+
+    let first_line = "document.querySelector('dialog [role=status]').innerText.split('\\n')[0]";
+    shop.preview();
+    assert_eq!(shop.browser.evaluate(first_line), "The data of 1 volume is lost.");
+    shop.browser.wait_for_text(&format!("ringctl restore {ROOT}{EPHEMERAL} --since rev:"));
+    save_variants(&mut shop.browser, "loss-preview");
+
+    // The next Pod gets its own claim.
+    ephemeral["metadata"]["uid"] = "3".into();
+    put(&mut shop.instance.connect(), &format!("{ROOT}{EPHEMERAL}"), ephemeral.to_string().as_bytes());
+    shop.confirm("Restored 14 keys.");
+    assert_eq!(shop.browser.evaluate(first_line), "The data of 1 volume is lost.");
+    shop.browser.wait_for_text("2 keys left out, as in the preview.");
+    save_variants(&mut shop.browser, "loss-result");
+    assert_eq!(shop.get(EPHEMERAL).map(|kv| kv.version), Some(1));
 }
