@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ringd_testkit::{Instance, scratch, wait_until};
 use serde_json::{Value, json};
 
-use super::shop::{APPLICATION, Shop, encryption_flag, revision, run};
+use super::shop::{APPLICATION, Shop, encryption_flag, revision, run, try_run};
 
 const KINDS: &str = "namespaces,customresourcedefinitions,clusterrolebindings,persistentvolumes,persistentvolumeclaims,configmaps,\
                      secrets,serviceaccounts,services,deployments,replicasets,jobs";
@@ -22,7 +22,10 @@ type Objects = BTreeMap<String, Value>;
 
 #[test]
 fn accidents_are_undone() {
-    with_cluster("/registry", &[], |cluster| cluster.undo_all_kinds());
+    with_cluster("/registry", &[], |cluster| {
+        cluster.undo_all_kinds();
+        cluster.a_namespace_returns_through_kubectl();
+    });
 }
 
 #[test]
@@ -155,10 +158,19 @@ impl Cluster<'_> {
             ));
         }
 
+        // Without its server, the webhook rejects all Pods.
+        let webhook = json!({
+            "name": "policy.shop.example", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "clientConfig": {"service": {"namespace": "shop", "name": "policy"}},
+            "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}],
+        });
+        let webhooks = json!({"metadata": {"name": "policy", "labels": {"pruned": "true"}}, "webhooks": [webhook]});
+        self.request("POST", "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", &webhooks);
+
         let port =
             self.shop.kubernetes.get("/api/v1/namespaces/shop/services/web")["spec"]["ports"][0]["nodePort"].take();
-        let prune =
-            "delete deployments,services,secrets,pvc,clusterrolebindings --all-namespaces --selector pruned=true";
+        let prune = "delete deployments,services,secrets,pvc,clusterrolebindings,validatingwebhookconfigurations \
+             --all-namespaces --selector pruned=true";
         self.check("shop", || drop(self.shop.kubectl(prune)), |since| self.command_of_feed(since));
 
         let rival = json!({"metadata": {"name": "rival"}, "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]}});
@@ -180,6 +192,30 @@ impl Cluster<'_> {
         };
         let key = format!("{}/apiextensions.k8s.io/customresourcedefinitions/databases.shop.example", self.root);
         self.check("shop", accident, |_| format!("restore {key}"));
+    }
+
+    /// The objects get new UIDs and addresses.
+    fn a_namespace_returns_through_kubectl(&self) {
+        let content = || {
+            let list = "get secrets,configmaps,pvc,deployments,replicasets,jobs,databases --namespace applied --output";
+            self.shop.kubectl(&format!(
+                "{list} jsonpath={{.items[*].metadata.name}}{{.items[*].data}}{{.items[*].spec.volumeName}}"
+            ))
+        };
+        self.install("applied");
+        let before = content();
+        self.shop.delete_namespace("applied");
+
+        let (has_succeeded, manifests, all) = try_run(self.store, "restore --namespace applied --yaml --show-secrets");
+        assert!(has_succeeded, "{all}");
+        self.shop.kubernetes.apply(&manifests);
+        let command = all.lines().find_map(|line| line.trim_start().strip_prefix("kubectl ")).expect(&all);
+        self.shop.kubectl(&command.replace('\'', ""));
+
+        self.shop.wait_for_rollout("applied");
+        self.shop.wait_until_bound("applied");
+        self.assert_lasts(&self.objects());
+        assert_eq!(content(), before);
     }
 
     fn a_large_namespace(&self) {
@@ -240,7 +276,7 @@ impl Cluster<'_> {
         output
     }
 
-    /// All objects have their UIDs, owners and content, no other objects exist, and all volumes are bound.
+    /// All objects have their UIDs, owners and content, no other objects exist, all volumes are bound, and the cluster is healthy.
     fn assert_lasts(&self, expected: &Objects) {
         self.shop.restart_controllers();
         self.shop.wait_for_collector("default");
@@ -248,6 +284,8 @@ impl Cluster<'_> {
             let volumes = self.shop.kubernetes.get("/api/v1/persistentvolumes");
             volumes["items"].as_array().expect("a list").iter().all(|volume| volume["status"]["phase"] == "Bound")
         });
+
+        self.shop.assert_healthy();
 
         let found = self.objects();
         for name in expected.keys().chain(found.keys()) {
@@ -283,7 +321,7 @@ impl Cluster<'_> {
     fn wait_until_installed(&self, namespace: &str) {
         self.shop.wait_for_rollout(namespace);
         self.shop.wait_until_bound(namespace);
-        self.shop.finish_job(namespace);
+        self.shop.finish_jobs(namespace);
         self.shop.kubernetes.get(&format!("{}/root", secrets(namespace)));
     }
 

@@ -27,7 +27,7 @@ fn the_feed_has_what_people_have_done() {
 
     shop.install("shop", "pv-1");
     let mut marks = vec![("installed", revision(&store))];
-    shop.finish_job("shop");
+    shop.finish_jobs("shop");
     for line in [
         r#"patch configmap settings -p {"data":{"currency":"CHF"}}"#,
         r#"patch secret db -p {"stringData":{"password":"hunter3"}}"#,

@@ -1,5 +1,6 @@
 //! A Kubernetes with running controllers, and a small application in it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 use crate::tools::common::{all_text, ringctl, ringctl_with, text};
 
 const CONTROLLERS: &str = "namespace,garbagecollector,serviceaccount,root-ca-cert-publisher,deployment,replicaset,job,endpoint,\
-                           endpointslice,persistentvolume-binder,pvc-protection,pv-protection";
+                           endpointslice,persistentvolume-binder,pvc-protection,pv-protection,cronjob,statefulset,\
+                           ttl-after-finished,ephemeral-volume";
 
 const DEFINITION: &str = "
 apiVersion: apiextensions.k8s.io/v1
@@ -88,6 +90,8 @@ spec: {size: small}
 
 pub struct Shop {
     controllers: Mutex<Option<Server>>,
+    /// The namespaces and names of the Jobs that have run.
+    finished_jobs: Mutex<BTreeSet<(String, String)>>,
     pub kubernetes: Kubernetes,
 }
 
@@ -96,14 +100,41 @@ impl Shop {
         let kubernetes = Kubernetes::start(&store.client_url(), flags);
         kubernetes.apply(DEFINITION);
         kubernetes.get("/apis/shop.example/v1/databases");
-        Self { controllers: Some(kubernetes.controller_manager(CONTROLLERS)).into(), kubernetes }
+        Self {
+            controllers: Some(kubernetes.controller_manager(CONTROLLERS)).into(),
+            finished_jobs: Mutex::default(),
+            kubernetes,
+        }
     }
 
     /// A new garbage collector checks the owners of all objects.
     pub fn restart_controllers(&self) {
+        self.without_controllers(|| ());
+    }
+
+    pub fn without_controllers<T>(&self, work: impl FnOnce() -> T) -> T {
         let mut controllers = self.controllers.lock().expect("no restart has failed");
         drop(controllers.take());
+        let result = work();
         *controllers = Some(self.kubernetes.controller_manager(CONTROLLERS));
+        result
+    }
+
+    /// What no restore may break: a new Pod can be created, Secrets can be listed, and no Job runs twice.
+    pub fn assert_healthy(&self) {
+        // The Pod of a new Job also shows that the controller has seen the earlier Jobs.
+        self.kubectl("create job probe --image=probe");
+        wait_until("a new Pod exists", || !self.kubectl("get pods --selector job-name=probe --output name").is_empty());
+        self.kubectl("delete job probe --cascade=foreground");
+
+        self.kubectl("get secrets --all-namespaces");
+
+        let finished = self.finished_jobs.lock().expect("no check has failed");
+        for pod in self.kubernetes.get("/api/v1/pods")["items"].as_array().expect("a list") {
+            let is_repeated =
+                pod["status"]["phase"] != "Succeeded" && job_of(pod).is_some_and(|job| finished.contains(&job));
+            assert!(!is_repeated, "a Job runs twice: {pod}");
+        }
     }
 
     /// Waits until the garbage collector has seen all earlier writes.
@@ -124,6 +155,7 @@ impl Shop {
 
     /// Installs the application, and waits until it runs. Its Job hasn't finished.
     pub fn install(&self, namespace: &str, volume: &str) {
+        self.finished_jobs.lock().expect("no check has failed").retain(|(other, _)| other != namespace);
         self.kubernetes.apply(&APPLICATION.replace("NAME", namespace).replace("VOLUME", volume));
         self.wait_for_rollout(namespace);
         self.wait_until_bound(volume);
@@ -143,6 +175,11 @@ impl Shop {
             let binding = json!({"metadata": {"name": name}, "target": {"name": "node-1"}});
             let ready = json!([{"type": "Ready", "status": if phase == "Running" { "True" } else { "False" }}]);
             let status = json!({"status": {"phase": phase, "podIP": "10.244.0.7", "conditions": ready}});
+
+            self.finished_jobs
+                .lock()
+                .expect("no check has failed")
+                .extend(job_of(pod).filter(|_| phase == "Succeeded"));
 
             // A controller may have deleted the Pod in the meantime.
             self.kubernetes.try_request("POST", &format!("{pods}/{name}/binding"), &binding.to_string());
@@ -171,10 +208,12 @@ impl Shop {
         });
     }
 
-    pub fn finish_job(&self, namespace: &str) {
-        wait_until("the Job has finished", || {
-            self.run_pods(namespace, "Succeeded", |pod| pod["metadata"]["labels"]["job-name"].is_string());
-            self.kubernetes.get(&format!("/apis/batch/v1/namespaces/{namespace}/jobs/migrate"))["status"]["completionTime"].is_string()
+    /// Waits until all Jobs of a namespace have finished.
+    pub fn finish_jobs(&self, namespace: &str) {
+        wait_until("the Jobs have finished", || {
+            self.run_pods(namespace, "Succeeded", |pod| job_of(pod).is_some());
+            let jobs = self.kubernetes.get(&format!("/apis/batch/v1/namespaces/{namespace}/jobs"));
+            jobs["items"].as_array().expect("a list").iter().all(|job| job["status"]["completionTime"].is_string())
         });
     }
 
@@ -196,6 +235,11 @@ impl Shop {
             matches!(self.kubernetes.try_request("GET", path, ""), Some((404, _)))
         });
     }
+}
+
+fn job_of(pod: &Value) -> Option<(String, String)> {
+    let metadata = &pod["metadata"];
+    Some((metadata["namespace"].as_str()?.to_owned(), metadata["labels"]["job-name"].as_str()?.to_owned()))
 }
 
 /// The flag with which a kube-apiserver encrypts Secrets with the first of these keys.

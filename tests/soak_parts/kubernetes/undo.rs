@@ -9,6 +9,30 @@ use crate::console::common::console_url;
 
 const DECLARED: &str = "deployments,services,secrets,persistentvolumeclaims,jobs,databases";
 
+const SHORT_LIVED: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: cache, namespace: shop}
+spec:
+  selector: {matchLabels: {app: cache}}
+  template:
+    metadata: {labels: {app: cache}}
+    spec:
+      containers: [{name: cache, image: cache}]
+      terminationGracePeriodSeconds: 0
+      volumes:
+      - name: scratch
+        ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: report, namespace: shop}
+spec:
+  ttlSecondsAfterFinished: 0
+  template:
+    spec: {containers: [{name: report, image: report}], restartPolicy: Never, terminationGracePeriodSeconds: 0}
+";
+
 /// A line for each declared object. UIDs tell restored objects from those that somebody has created again.
 fn objects(shop: &Shop, namespace: &str) -> String {
     let format = r#"--output=jsonpath={range .items[*]}{.kind} {.metadata.uid} {.spec} {.data}{"\n"}{end}"#;
@@ -19,6 +43,7 @@ fn objects(shop: &Shop, namespace: &str) -> String {
 fn assert_settled(shop: &Shop, namespace: &str) {
     shop.wait_for_collector(namespace);
     shop.wait_for_rollout(namespace);
+    shop.assert_healthy();
     shop.kubectl(&format!(
         "get --all-namespaces {DECLARED},pods,replicasets,configmaps,serviceaccounts,endpointslices"
     ));
@@ -37,6 +62,7 @@ fn deletions_are_undone_while_the_controllers_run() {
         a_deployment_returns_and_is_rolled_back,
         a_taken_address_is_replaced,
         a_deletion_that_hangs_is_stopped,
+        what_kubernetes_removes_itself_stays_away,
         a_new_installation_keeps_its_volume,
         the_console_restores_a_namespace,
     ] {
@@ -46,7 +72,7 @@ fn deletions_are_undone_while_the_controllers_run() {
 
 fn a_namespace_returns(shop: &Shop, store: &Instance) {
     shop.install("shop", "pv-1");
-    shop.finish_job("shop");
+    shop.finish_jobs("shop");
     let before = objects(shop, "shop");
     shop.delete_namespace("shop");
     wait_until("the volume is released", || shop.volume_phase("pv-1") == "Released");
@@ -125,6 +151,25 @@ fn a_deletion_that_hangs_is_stopped(shop: &Shop, store: &Instance) {
     shop.kubectl(r#"patch --namespace shop secret db --type=merge -p {"metadata":{"finalizers":null}}"#);
 }
 
+fn what_kubernetes_removes_itself_stays_away(shop: &Shop, store: &Instance) {
+    let [pod, claim] = ["pods/cache-0", "persistentvolumeclaims/cache-0-scratch"]
+        .map(|name| format!("/api/v1/namespaces/shop/{name}"));
+    shop.kubernetes.apply(SHORT_LIVED);
+    shop.kubernetes.get(&claim);
+    let at = revision(store);
+    shop.finish_jobs("shop");
+    shop.wait_until_deleted("/apis/batch/v1/namespaces/shop/jobs/report");
+    shop.kubectl("delete --namespace shop statefulset cache");
+    shop.wait_until_deleted(&claim);
+
+    let output = run(store, &format!("restore --namespace shop --at rev:{at} --yes"));
+    assert!(output.contains("the claim of an ephemeral volume") && !output.contains("jobs/shop/report"), "{output}");
+    let [pod, claim] = [pod, claim].map(|path| shop.kubernetes.get(&path)["metadata"].take());
+    assert_eq!(claim["ownerReferences"][0]["uid"], pod["uid"]);
+    assert_settled(shop, "shop");
+    shop.kubectl("delete --namespace shop statefulset cache --cascade=foreground");
+}
+
 fn a_new_installation_keeps_its_volume(shop: &Shop, store: &Instance) {
     shop.kubectl("create secret generic by-hand --namespace shop --from-literal=token=1");
     let at = revision(store);
@@ -133,12 +178,18 @@ fn a_new_installation_keeps_its_volume(shop: &Shop, store: &Instance) {
     let installed = objects(shop, "shop");
 
     for moment in [String::new(), format!(" --at rev:{at}")] {
-        let (has_succeeded, _, all) = try_run(store, &format!("restore --namespace shop --yes{moment}"));
-        assert!(!has_succeeded && all.contains("blocked  /registry/persistentvolumeclaims/shop/data"), "{all}");
+        let output = run(store, &format!("restore --namespace shop --yes{moment}"));
+        assert!(output.contains("blocked  /registry/persistentvolumeclaims/shop/data"), "{output}");
         assert_settled(shop, "shop");
         shop.kubectl("delete secret by-hand --namespace shop");
         assert_eq!((objects(shop, "shop"), shop.volume_phase("pv-2")), (installed.clone(), json!("Bound")));
     }
+
+    let claim = || shop.kubernetes.get("/api/v1/namespaces/shop/persistentvolumeclaims/data")["metadata"]["uid"].take();
+    let live = claim();
+    run(store, &format!("restore --namespace shop --at rev:{at} --exact --yes --exclude /registry/pods/"));
+    shop.assert_healthy();
+    assert_eq!((claim(), shop.volume_phase("pv-2")), (live, json!("Bound")));
 }
 
 fn the_console_restores_a_namespace(shop: &Shop, store: &Instance) {
