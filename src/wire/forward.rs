@@ -246,10 +246,7 @@ mod tests {
         );
         let stream = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         let (text, forwarding) = response(stream, &modern, false);
-        assert_eq!(
-            text,
-            format!("HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nTransfer-Encoding: chunked\r\n\r\n")
-        );
+        assert_eq!(text, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nTransfer-Encoding: chunked\r\n\r\n");
         assert!(!forwarding.must_close(&modern));
         let (text, forwarding) = response(stream, &old, false);
         assert_eq!(text, "HTTP/1.0 200 OK\r\n\r\n");

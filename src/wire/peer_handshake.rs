@@ -391,7 +391,7 @@ mod tests {
                 _ => (sent.cluster, own),
             };
             let mut bytes = Vec::new();
-            let nonce = Some(Nonce([9; 16])).filter(|_| verdict_sent == HandshakeVerdict::Accepted);
+            let nonce = (verdict_sent == HandshakeVerdict::Accepted).then_some(Nonce([9; 16]));
             render_verdict(&mut bytes, &verdict_sent, (cluster, member), &standing_sent(), nonce);
             let response = parse_response(&bytes).unwrap().unwrap();
             assert_eq!(response.nonce, nonce);

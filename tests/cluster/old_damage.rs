@@ -24,8 +24,8 @@ fn members_with_damage_in_covered_entries_vote_and_supply_a_follower() {
     }
 
     // A defragmentation ends when its snapshot is stored.
-    for member in 0..2 {
-        ringctl_with(&cluster.nodes[member], "3", &["defrag"]);
+    for node in &cluster.nodes[..2] {
+        ringctl_with(node, "3", &["defrag"]);
     }
     for member in 0..2 {
         cluster.stop(member);

@@ -126,7 +126,7 @@ fn check_form(method: Method, query: &[u8], body: &[u8]) {
         return;
     };
     let first = |name: &[u8]| model.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_slice());
-    let is_true = |name: &[u8]| first(name).is_some_and(|text| [b't', b'T', b'1'].contains(&text[0]));
+    let is_true = |name: &[u8]| first(name).is_some_and(|text| b"tT1".contains(&text[0]));
     match found {
         Err(error) => assert_ne!(error.code, ErrorCode::InvalidForm, "every pair is well formed"),
         Ok(KeysRequest::Write { write, .. }) => {

@@ -145,8 +145,7 @@ pub fn request(row: &str, unique: &str) -> (Method, Value) {
 pub fn call_over_grpc(client: &GrpcClient, method: Method, token: &str, request: &Value) -> String {
     let mut message = Vec::new();
     read(method.messages().0, request.to_string().as_bytes(), &mut message).expect("a request");
-    let metadata: Vec<_> =
-        Some(("token".to_owned(), token.to_owned())).filter(|_| !token.is_empty()).into_iter().collect();
+    let metadata: Vec<_> = (!token.is_empty()).then_some(("token".to_owned(), token.to_owned())).into_iter().collect();
     let call = client.begin(method.path(), &metadata).expect("a stream");
     call.send(&message, true).expect("the request is sent");
     call.wait(

@@ -462,7 +462,8 @@ impl Connection {
                 SETTINGS if flags & ACK == 0 => {
                     let mut state = self.state();
                     state.has_settings = true;
-                    for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == INITIAL_WINDOW_SIZE) {
+                    let (settings, _) = payload.as_chunks::<6>();
+                    for setting in settings.iter().filter(|setting| setting[..2] == INITIAL_WINDOW_SIZE) {
                         let value = i64::from(u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]));
                         let by = value - std::mem::replace(&mut state.initial_window, value);
                         state.calls.values_mut().for_each(|call| call.window += by);

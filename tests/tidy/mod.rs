@@ -528,8 +528,7 @@ fn documented_tests_exist() {
     let pages = ["tests/README.md", "SECURITY.md"];
     let page = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
     let (mut source, mut tests) = (None, 0);
-    for part in page.split('`').collect::<Vec<_>>().chunks_exact(2) {
-        let (before, name) = (part[0], part[1]);
+    for &[before, name] in page.split('`').collect::<Vec<_>>().as_chunks().0 {
         if !matches!(before, ": " | ", ") {
             source = None;
         }

@@ -8,6 +8,7 @@
 # PACKAGE_ARCH (x86_64 or aarch64) builds for this processor and glibc 2.28 with cargo-zigbuild, as release.sh does. Without it,
 # the programs need the glibc of this machine.
 # PACKAGE_DIR replaces TARGET/packages. With PACKAGE_COMPILE=no, the programs of an earlier `build.sh programs` are packed.
+# PACKAGE_CARGO_OPTION is one more option for Cargo's build.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
@@ -28,7 +29,7 @@ if [ -n "${PACKAGE_ARCH:-}" ]; then
     # When Cargo asks it to leave out debug information, zig also removes the function names. dist inherits this setting.
     export CARGO_PROFILE_RELEASE_STRIP=none
 fi
-build+=(--profile "$profile" --workspace --locked)
+build+=(--profile "$profile" --workspace --locked ${PACKAGE_CARGO_OPTION:+"$PACKAGE_CARGO_OPTION"})
 # Leaves out AES code for AVX-512, which is a tenth of each program's size and doesn't speed up messages of a few kB.
 if [ "$profile" = dist ]; then export AWS_LC_SYS_CFLAGS=-DMY_ASSEMBLER_IS_TOO_OLD_FOR_512AVX; fi
 # The workspace has no examples, but `--examples` enables the features of dev-dependencies, so that Cargo reuses the libraries

@@ -190,7 +190,7 @@ impl Node {
         let mut comparison = Comparison::default();
         trial.update_stage(&mut machine, &mut comparison, &mut Vec::new());
 
-        let base = Some(SnapshotMarker { index: applied, term: applied_term }).filter(|_| applied != RaftIndex::ZERO);
+        let base = (applied != RaftIndex::ZERO).then_some(SnapshotMarker { index: applied, term: applied_term });
         let snapshots =
             Snapshots::new(config.snapshots.clone(), config.request_timeout_ticks, base, replica.last_index());
         let format_levels = FormatLevels::new(id, config.format_level);

@@ -129,7 +129,7 @@ impl Start {
             let replayed = self.replay.as_ref().map(|replay| replay.committed).unwrap_or_default();
             return HistoryClaim::NoneUntil(shared.machine.applied.max(replayed));
         };
-        HistoryClaim::Id { root, index, branch: Some(branch).filter(|_| !self.may_lack_entries()) }
+        HistoryClaim::Id { root, index, branch: (!self.may_lack_entries()).then_some(branch) }
     }
 
     pub(super) fn has_run(&self, shared: &Shared, id: MemberId) -> bool {
@@ -167,7 +167,7 @@ impl Start {
         let replica = &mut shared.replica;
         let is_complete = replica.commit_alone();
         replica.campaign();
-        self.complete_in = Some(replica.term()).filter(|_| is_complete && replica.is_leader());
+        self.complete_in = (is_complete && replica.is_leader()).then_some(replica.term());
         true
     }
 

@@ -336,7 +336,7 @@ fn the_proposals_of_a_turn_are_one_append_and_answered_in_order() {
         cluster.put(0, seq, &format!("/k{seq}"), "v", None);
     }
     cluster.nodes[0].poll_effects(cluster.now, &mut cluster.effects[0]);
-    let appends: Vec<Append> = cluster.effects[0].appends.drain(..).collect();
+    let appends: Vec<Append> = std::mem::take(&mut cluster.effects[0].appends);
     assert_eq!(appends.iter().map(Append::entry_count).collect::<Vec<_>>(), [50]);
     cluster.disks[0].append(&appends[0]);
     cluster.run();

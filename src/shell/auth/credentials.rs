@@ -433,7 +433,7 @@ mod tests {
     fn changes_of_other_users_have_no_effect() {
         let mut passwords = VerifiedPasswords::default();
         passwords.insert(fingerprint(1), verified());
-        assert!(passwords.find(&fingerprint(1), 1, |user| Some("h").filter(|_| user == "u")).is_some());
+        assert!(passwords.find(&fingerprint(1), 1, |user| (user == "u").then_some("h")).is_some());
         assert!(passwords.find(&fingerprint(1), 1, |_| unreachable!("the version is the same")).is_some());
         for other in [Some("another password"), None] {
             passwords.insert(fingerprint(1), verified());

@@ -22,7 +22,7 @@ const ALONE_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(streams: Rc<PeerStreams>) {
     let period = probe_period(streams.member.leadership.election_timeout);
     let seed = streams.member.node.borrow().config().seed;
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         while streams.member.peers.all().is_empty() && streams.incoming.borrow().is_empty() {
             interval::next(ALONE_INTERVAL).await;
         }

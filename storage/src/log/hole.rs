@@ -38,7 +38,7 @@ impl HoleEnd {
         let (Some(name), successor) = (names.next(), names.next()) else { return Ok(None) };
         if has_header && let Some(frame) = next_frame(medium, &name, successor.as_deref(), damage.offset)? {
             let end = Self::before(name, Some(frame), frame.header.first_raft_index);
-            return Ok(Some(end).filter(|_| frame.header.wal_index > damage.wal_index));
+            return Ok((frame.header.wal_index > damage.wal_index).then_some(end));
         }
 
         Ok(successor.map(|name| {

@@ -52,6 +52,6 @@ impl Positions {
     pub fn find(&self, index: RaftIndex) -> Option<(Stretch, RaftIndex)> {
         let next = self.stretches.partition_point(|stretch| stretch.first <= index);
         let last = self.stretches.get(next).map_or(self.last, |next| RaftIndex::new(next.first.get() - 1));
-        Some((self.stretches[next.checked_sub(1)?], last)).filter(|_| index <= last)
+        (index <= last).then_some((self.stretches[next.checked_sub(1)?], last))
     }
 }

@@ -362,8 +362,8 @@ fn for_each_nonzero_word(chunk: &[u8], at: u64, visit: &mut dyn FnMut(u64, u64))
         if page.iter().fold(0, |sum, byte| sum | byte) == 0 {
             continue;
         }
-        for (word_at, bytes) in (page_at..).step_by(WORD).zip(page.chunks_exact(WORD)) {
-            let word = u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
+        for (word_at, bytes) in (page_at..).step_by(WORD).zip(page.as_chunks::<WORD>().0) {
+            let word = u64::from_le_bytes(*bytes);
             if word != 0 {
                 visit(word_at, word);
             }

@@ -177,8 +177,8 @@ impl SnapshotMeta {
         let mut members = |count: usize| -> Option<Vec<MemberId>> {
             let (ids, after) = rest.split_at_checked(count.checked_mul(8)?)?;
             rest = after;
-            let ids = ids.chunks_exact(8);
-            Some(ids.map(|id| MemberId::new(u64::from_le_bytes(id.try_into().expect("eight bytes")))).collect())
+            let (ids, _) = ids.as_chunks();
+            Some(ids.iter().map(|id| MemberId::new(u64::from_le_bytes(*id))).collect())
         };
         let voters = members(count(64))?;
         let learners = members(count(68))?;

@@ -164,7 +164,7 @@ impl Requests {
                 3 if depth < 3 => RequestOpKind::RequestTxn(self.txn(depth + 1)),
                 _ => RequestOpKind::RequestPut(self.put()),
             };
-            RequestOp { request: Some(request).filter(|_| !self.one_in(1000)) }
+            RequestOp { request: (!self.one_in(1000)).then_some(request) }
         };
         let [success, failure] = [4, 3].map(|limit| (0..self.below(limit)).map(operation).collect());
         TxnRequest { compare: (0..self.below(3)).map(|_| self.compare()).collect(), success, failure }

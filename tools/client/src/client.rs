@@ -619,7 +619,7 @@ impl Client {
             let reused = connection.reused();
             match connection.exchange(&request, call.reader, limits) {
                 Ok((response, keeps)) => {
-                    self.connection = Some(connection).filter(|_| keeps);
+                    self.connection = keeps.then_some(connection);
                     return Ok(response);
                 }
                 // The server may have closed the connection while it was idle. Try again on a new one.

@@ -47,7 +47,7 @@ impl Endpoint {
     /// relative to the working directory.
     pub fn socket_path(&self) -> Option<&str> {
         let (_, path) = self.url.split_once("://")?;
-        Some(path.trim_end_matches('/')).filter(|_| matches!(self.scheme.as_str(), "unix" | "unixs"))
+        matches!(self.scheme.as_str(), "unix" | "unixs").then_some(path.trim_end_matches('/'))
     }
 
     /// The name for which the server's certificate must be valid: the host or, as in etcdctl, the name of the socket

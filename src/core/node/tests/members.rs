@@ -46,8 +46,8 @@ fn members_are_added_updated_and_removed_permanently() {
     cluster.run();
     assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
     cluster.tick(2);
-    for node in 0..3 {
-        assert_eq!(cluster.nodes[node].members().get(MemberId::new(4)), Some(&newcomer(4)));
+    for node in &cluster.nodes[..3] {
+        assert_eq!(node.members().get(MemberId::new(4)), Some(&newcomer(4)));
     }
     let update = || MemberChange::Update { id: MemberId::new(4), peer_urls: vec!["http://127.0.0.1:44".to_owned()] };
     cluster.change(0, 2, update());
