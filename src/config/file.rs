@@ -389,6 +389,14 @@ mod tests {
     }
 
     #[test]
+    fn text_that_resembles_a_number_keeps_its_spelling() {
+        for (value, token) in [("0xfeedfacefeedfacefeedface", "0xfeedfacefeedfacefeedface"), ("!str 12", "12")] {
+            let text = format!("initial-cluster-token: {value}\n");
+            assert_eq!(settings(&text), [("initial-cluster-token", token.to_owned(), 1)]);
+        }
+    }
+
+    #[test]
     fn reads_sections_of_later_versions_of_etcd() {
         let text = "client-transport-security:\n  allowed-cn: [a, b]\n  allowed-hostname: [h]\n  client-cert-file: /c\n\
                     peer-transport-security:\n  allowed-hostname: [x, z]\n  skip-client-san-verification: true\n\

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use ringd_storage::ids::{ClusterId, MemberId};
 use sha2::Sha256;
 

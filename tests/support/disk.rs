@@ -220,7 +220,7 @@ impl Filesystem for ImageFileSystem {
         reply.attr(&ATTRIBUTE_TTL, &attributes(node, &self.0));
     }
 
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         // Without direct I/O, the kernel would cache content that a power cut has removed.
         reply.opened(FileHandle(lock(&self.0).generation), FopenFlags::FOPEN_DIRECT_IO);
     }
