@@ -6,10 +6,10 @@ use std::sync::{Mutex, PoisonError};
 
 const REMEDY: &str = "`.ci/install` installs the programs of the system tests and of the soak";
 
-/// The directory `TARGET_DIR/PROFILE` of the running test or benchmark, which is in its folder `deps`.
+/// The directory `TARGET_DIR/PROFILE` of the running test or benchmark.
 fn profile_dir() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
-    program.ancestors().nth(2).expect("cargo's layout: TARGET_DIR/PROFILE/deps/PROGRAM").to_owned()
+    program.ancestors().nth(5).expect("cargo's layout: TARGET_DIR/PROFILE/build/PACKAGE/HASH/out/PROGRAM").to_owned()
 }
 
 /// The directory that Cargo passes to tests as `CARGO_TARGET_TMPDIR`.
