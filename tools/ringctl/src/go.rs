@@ -5,6 +5,7 @@ use std::io;
 
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, Serializer};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 /// `bytes` in Go's format `%q`.
 pub fn quoted(bytes: &[u8]) -> String {
@@ -41,8 +42,7 @@ fn escape(out: &mut String, c: char) {
 
 /// Whether Go prints a character without an escape.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` escapes a combining accent at the beginning of a text, but Go doesn't. The `a` prevents this.
-    c == '\'' || !format!("a{c}").escape_debug().any(|c| c == '\\')
+    c == ' ' || !matches!(c.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// `\x..` for each byte.
