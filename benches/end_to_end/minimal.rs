@@ -251,7 +251,7 @@ impl Connection {
             self.tls = Some(session);
         }
 
-        let mut requests = 0;
+        let (mut requests, spoke_http2) = (0, self.speaks_http2);
         loop {
             let is_drained = if self.tls.is_some() { self.read_tls()? } else { self.read_plain()? };
             if !self.input.is_empty() {
@@ -262,7 +262,8 @@ impl Connection {
             }
         }
 
-        if batch.is_none() {
+        // A client of the v3 API sends no request before it has the settings.
+        if batch.is_none() || self.speaks_http2 && !spoke_http2 {
             self.release();
             self.send()?;
         }

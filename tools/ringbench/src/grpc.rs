@@ -1,9 +1,11 @@
 //! A minimal gRPC client connection over HTTP/2.
 //!
 //! Request headers equal those of etcd's Go client without TLS. By default, response headers aren't decoded: a call
-//! succeeded if its response has a message. The server's flow-control windows and its limit of concurrent streams are ignored.
+//! succeeded if its response has a message. Calls and messages wait in the connection while they exceed the server's flow-control
+//! windows or its limit of concurrent streams. So [`GrpcConnection::receive`] can also add to the output.
 
 mod details;
+mod flow;
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -13,6 +15,7 @@ use ringd_storage::payload::protobuf::push_varint;
 
 #[doc(hidden)]
 pub use details::{CallError, Details};
+use flow::{Flow, StreamRequest};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Flow-control window of the connection and of each stream.
@@ -36,6 +39,8 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// The error code for a stream that is no longer needed.
 const CANCEL: u32 = 8;
+/// `:status: 200` in HPACK's static table.
+const STATUS_200: u8 = 0x88;
 
 /// A map with HTTP/2 stream identifiers as keys.
 pub type StreamMap<T> = HashMap<u32, T, FixedState>;
@@ -54,7 +59,11 @@ pub enum GrpcEvent {
 }
 
 #[derive(Default)]
-struct StreamResponse {
+struct Stream {
+    request: StreamRequest,
+    /// The first `prefix_bytes` of the next message's prefix.
+    prefix: [u8; MESSAGE_PREFIX_BYTES],
+    prefix_bytes: usize,
     /// Missing bytes of the current message.
     missing_bytes: usize,
     /// The first bytes of the current message.
@@ -73,7 +82,8 @@ pub struct GrpcConnection {
     /// The paths of earlier calls. The server has these, and the headers that all calls share, in its dynamic table.
     paths: Vec<String>,
     next_stream: u32,
-    responses: StreamMap<StreamResponse>,
+    streams: StreamMap<Stream>,
+    flow: Flow,
     /// Received bytes that no `WINDOW_UPDATE` of the connection has confirmed.
     unconfirmed_bytes: u32,
     /// How much of each message is returned to the caller.
@@ -81,10 +91,14 @@ pub struct GrpcConnection {
     details: Option<Box<Details>>,
 }
 
-fn push_frame(out: &mut Vec<u8>, frame_type: u8, flags: u8, stream: u32, payload: &[u8]) {
-    out.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
+fn push_frame_head(out: &mut Vec<u8>, frame_type: u8, flags: u8, stream: u32, length: usize) {
+    out.extend_from_slice(&(length as u32).to_be_bytes()[1..]);
     out.extend_from_slice(&[frame_type, flags]);
     out.extend_from_slice(&stream.to_be_bytes());
+}
+
+fn push_frame(out: &mut Vec<u8>, frame_type: u8, flags: u8, stream: u32, payload: &[u8]) {
+    push_frame_head(out, frame_type, flags, stream, payload.len());
     out.extend_from_slice(payload);
 }
 
@@ -134,21 +148,27 @@ impl GrpcConnection {
         settings.extend_from_slice(&WINDOW_BYTES.to_be_bytes());
         push_frame(&mut output, SETTINGS, 0, 0, &settings);
         push_frame(&mut output, WINDOW_UPDATE, 0, 0, &(WINDOW_BYTES - DEFAULT_WINDOW_BYTES).to_be_bytes());
-        let (paths, responses) = Default::default();
-        Self { output, token, paths, next_stream: 1, responses, unconfirmed_bytes: 0, head_bytes: 0, details: None }
+        let (paths, streams, flow) = (Vec::new(), StreamMap::default(), Flow::new(usize::MAX));
+        Self { output, token, paths, next_stream: 1, streams, flow, unconfirmed_bytes: 0, head_bytes: 0, details: None }
     }
 
-    /// A connection that returns whole messages, and collects [`Details`].
+    /// A connection that returns whole messages, and collects [`Details`]. As in Go, its calls wait for the server's settings.
     #[doc(hidden)]
-    pub fn with_details(is_https: bool) -> Self {
+    pub fn with_details(is_https: bool, token: Option<Rc<str>>) -> Self {
         let mut details = Box::<Details>::default();
         details.is_https = is_https;
-        Self { head_bytes: usize::MAX, details: Some(details), ..Self::new(None) }
+        Self { head_bytes: usize::MAX, details: Some(details), flow: Flow::new(0), ..Self::new(token) }
     }
 
     #[doc(hidden)]
     pub fn details(&mut self) -> Option<&mut Details> {
         self.details.as_deref_mut()
+    }
+
+    /// The server's limit of concurrent streams.
+    #[doc(hidden)]
+    pub fn streams_max(&self) -> usize {
+        self.flow.streams_max
     }
 
     /// Starts a call and returns its stream. All calls of a connection must have the same authority.
@@ -161,7 +181,8 @@ impl GrpcConnection {
     pub fn start_call_with_token(&mut self, path: &str, authority: &str, token: Option<&str>) -> u32 {
         let shared_headers = 4 + usize::from(self.token.is_some());
         let is_https = self.details.as_ref().is_some_and(|details| details.is_https);
-        let mut headers = vec![0x83, 0x86 + u8::from(is_https)]; // `:method: POST` and `:scheme` of the static table
+        let mut headers = Vec::with_capacity(16);
+        headers.extend([0x83, 0x86 + u8::from(is_https)]); // `:method: POST` and `:scheme` of the static table
         let known = self.paths.iter().position(|known| known == path);
         if known.is_none() {
             push_indexed_header(&mut headers, HeaderName::Static(4), path);
@@ -195,28 +216,23 @@ impl GrpcConnection {
 
         let stream = self.next_stream;
         self.next_stream += 2;
-        push_frame(&mut self.output, HEADERS, END_HEADERS, stream, &headers);
-        self.responses.insert(stream, StreamResponse::default());
+        self.streams.insert(stream, Stream::default());
+        self.flow.open(&mut self.output, stream, headers);
         stream
     }
 
     pub fn send_message(&mut self, stream: u32, message: &[u8], is_last: bool) {
-        let mut bytes = Vec::with_capacity(MESSAGE_PREFIX_BYTES + message.len());
-        bytes.push(0);
-        bytes.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        bytes.extend_from_slice(message);
-        let mut parts = bytes.chunks(MAX_FRAME_BYTES).peekable();
-        while let Some(part) = parts.next() {
-            let flags = if is_last && parts.peek().is_none() { END_STREAM } else { 0 };
-            push_frame(&mut self.output, DATA, flags, stream, part);
+        if let Some(Stream { request, .. }) = self.streams.get_mut(&stream) {
+            self.flow.send(&mut self.output, stream, request, message, is_last);
         }
     }
 
     /// Ends a call, which then has no further events.
     #[doc(hidden)]
     pub fn cancel(&mut self, stream: u32) {
-        if self.responses.remove(&stream).is_some() {
-            push_frame(&mut self.output, RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
+        if self.streams.remove(&stream).is_some() {
+            self.flow.close(&mut self.output, stream, true);
+            self.flow.resume(&mut self.output, &mut self.streams);
         }
     }
 
@@ -229,42 +245,75 @@ impl GrpcConnection {
             let Some(payload) = input.get(at + 9..at + 9 + length) else { break };
             let (frame_type, flags) = (header[3], header[4]);
             let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
-            if let Some(details) = &mut self.details {
-                let is_open = self.responses.contains_key(&stream);
-                match frame_type {
-                    HEADERS => details.read_headers(stream, is_open, payload)?,
-                    RST_STREAM if is_open => details.read_reset(stream, payload),
-                    SETTINGS => details.has_settings = true,
-                    GOAWAY => details.has_go_away = true,
-                    _ => {}
-                }
-            }
+            let is_end = frame_type <= HEADERS && flags & END_STREAM != 0;
+
+            self.collect_details(frame_type, is_end, stream, payload)?;
             match frame_type {
                 DATA => self.receive_data(stream, payload, events),
-                SETTINGS if flags & ACK == 0 => push_frame(&mut self.output, SETTINGS, ACK, 0, &[]),
+                SETTINGS if flags & ACK == 0 => {
+                    self.flow.apply_settings(payload);
+                    push_frame(&mut self.output, SETTINGS, ACK, 0, &[]);
+                }
+                WINDOW_UPDATE => self.flow.widen(stream, payload, &mut self.streams),
                 PING if flags & ACK == 0 => push_frame(&mut self.output, PING, ACK, 0, payload),
                 GOAWAY => return None,
                 _ => {}
             }
-            if (frame_type == RST_STREAM || (frame_type <= HEADERS && flags & END_STREAM != 0))
-                && let Some(response) = self.responses.remove(&stream)
+
+            if (is_end || frame_type == RST_STREAM)
+                && let Some(ended) = self.streams.remove(&stream)
             {
-                events.push(GrpcEvent::End { stream, succeeded: response.messages > 0 });
+                // Without a reset, the server would count a stream whose request is incomplete as open.
+                self.flow.close(&mut self.output, stream, is_end && !ended.request.is_complete());
+                events.push(GrpcEvent::End { stream, succeeded: ended.messages > 0 });
             }
             at += 9 + length;
         }
+
+        self.flow.resume(&mut self.output, &mut self.streams);
         Some(at)
+    }
+
+    /// Returns `None` for invalid headers.
+    fn collect_details(&mut self, frame_type: u8, is_end: bool, stream: u32, payload: &[u8]) -> Option<()> {
+        let Some(details) = &mut self.details else { return Some(()) };
+        match frame_type {
+            HEADERS => {
+                // Decoding the headers of each successful call would cost more than the rest of the call.
+                let is_answered = |call: &Stream| call.messages > 0 && call.request.is_complete();
+                let is_success = match is_end {
+                    true => self.streams.get(&stream).is_some_and(is_answered),
+                    false => payload.first() == Some(&STATUS_200),
+                };
+                let changes_table = !payload.iter().all(|byte| (0x80..0xff).contains(byte));
+                if changes_table || !is_success {
+                    details.read_headers(stream, self.streams.contains_key(&stream), payload)?;
+                }
+            }
+            RST_STREAM if self.streams.contains_key(&stream) => details.read_reset(stream, payload),
+            SETTINGS => details.has_settings = true,
+            GOAWAY => details.has_go_away = true,
+            _ => {}
+        }
+        Some(())
     }
 
     fn receive_data(&mut self, stream: u32, mut payload: &[u8], events: &mut Vec<GrpcEvent>) {
         renew_window(&mut self.output, 0, &mut self.unconfirmed_bytes, payload.len());
-        let Some(response) = self.responses.get_mut(&stream) else { return };
+        let Some(response) = self.streams.get_mut(&stream) else { return };
         renew_window(&mut self.output, stream, &mut response.unconfirmed_bytes, payload.len());
         while !payload.is_empty() {
             if response.missing_bytes == 0 {
-                // This assumes that the server doesn't split the prefix of a message between two frames.
-                let Some((prefix, rest)) = payload.split_at_checked(MESSAGE_PREFIX_BYTES) else { return };
-                response.missing_bytes = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
+                // A proxy can split the prefix between two frames.
+                let (part, rest) = payload.split_at(payload.len().min(MESSAGE_PREFIX_BYTES - response.prefix_bytes));
+                response.prefix[response.prefix_bytes..][..part.len()].copy_from_slice(part);
+                response.prefix_bytes = (response.prefix_bytes + part.len()) % MESSAGE_PREFIX_BYTES;
+                if response.prefix_bytes > 0 {
+                    return;
+                }
+
+                let [_, length @ ..] = response.prefix;
+                response.missing_bytes = u32::from_be_bytes(length) as usize;
                 payload = rest;
             }
             let part = response.missing_bytes.min(payload.len());
@@ -284,14 +333,14 @@ impl GrpcConnection {
 mod tests {
     use super::*;
 
-    /// Encodes a response, with each message in two frames.
+    /// Encodes a response, with each message in two frames. The first frame ends within the prefix.
     fn response(stream: u32, messages: &[&[u8]]) -> Vec<u8> {
         let mut out = Vec::new();
         push_frame(&mut out, HEADERS, END_HEADERS, stream, b"\x88");
         for message in messages {
             let bytes = [&[0, 0, 0, 0, message.len() as u8], *message].concat();
-            push_frame(&mut out, DATA, 0, stream, &bytes[..6]);
-            push_frame(&mut out, DATA, 0, stream, &bytes[6..]);
+            push_frame(&mut out, DATA, 0, stream, &bytes[..3]);
+            push_frame(&mut out, DATA, 0, stream, &bytes[3..]);
         }
         push_frame(&mut out, HEADERS, END_HEADERS | END_STREAM, stream, b"\xbe");
         out
@@ -340,7 +389,8 @@ mod tests {
 
     #[test]
     fn the_headers_of_a_cancelled_call_count_for_later_errors() {
-        let mut connection = GrpcConnection::with_details(false);
+        let mut connection = GrpcConnection::with_details(false, None);
+        connection.receive(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0], &mut Vec::new());
         let [cancelled, failed, refused] = [(); 3].map(|()| connection.start_call("/p", "h"));
         connection.cancel(cancelled);
 

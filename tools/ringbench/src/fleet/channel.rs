@@ -80,7 +80,7 @@ impl Channel {
         // mio may report an event before the socket is connected.
         if let Some(socket) = self.dialing.take_if(|socket| socket.peer_addr().is_ok()) {
             let stream = ServerStream::new(socket, target.tls.as_ref())?;
-            self.connection = Some(Connection::new(stream, GrpcConnection::with_details(target.tls.is_some())));
+            self.connection = Some(Connection::new(stream, GrpcConnection::with_details(target.tls.is_some(), None)));
         }
         Ok(())
     }
