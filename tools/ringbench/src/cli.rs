@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::load::v3::V3Operation;
 use crate::results::BenchError;
 use crate::stream::CONNECT_TIMEOUT;
-use crate::v3::V3Operation;
 
 /// By default, Linux has about 28,000 ports for the connections to one server.
 pub const MAX_CLIENTS: u64 = 20_000;

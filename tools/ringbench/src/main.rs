@@ -5,21 +5,21 @@
 use ringd_cli::arguments;
 mod cli;
 mod fleet;
-mod http;
 mod kubernetes;
 use ringd_cli::man;
+mod channel;
+mod connection;
+mod format;
+mod load;
 mod output;
 mod process;
 mod progress;
-mod report;
 mod results;
 mod rng;
 mod schedule;
 mod stream;
 mod target;
 mod tls;
-mod v2;
-mod v3;
 mod wal;
 
 use std::net::SocketAddr;
@@ -29,8 +29,9 @@ use clap::CommandFactory;
 use ringd_input::terminal;
 
 use cli::{Cli, Command, LoadOptions, V3Options};
-use http::{RequestOptions, RequestTemplate, V2Operation};
-use report::LoadReport;
+use format::LoadReport;
+use load::http::{RequestOptions, RequestTemplate, V2Operation};
+use load::{v2, v3};
 use results::{BenchError, Measurement};
 use stream::TlsTarget;
 use tls::tls_target;

@@ -11,9 +11,9 @@ use ringbench::grpc::CallError;
 use ringd_messages::v3::{AuthenticateResponse, Method};
 
 use super::backoff::Backoff;
-use super::channel::{Channel, Ended, Response};
 use super::context::Context;
 use super::tally::FailureKind;
+use crate::channel::{Channel, Ended, Response};
 
 /// gRPC's time limit for a connection. A call that waits as long also makes the client leave its member.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,8 +12,8 @@ use super::context::{Context, Plan};
 use super::tally::Tally;
 use super::worker::Worker;
 use super::writer::Writer;
+use crate::connection::READ_BUFFER_BYTES;
 use crate::rng::Rng;
-use crate::v3::connection::READ_BUFFER_BYTES;
 
 /// A turn handles at most this many sockets, and as many timers, so that a crowd of either doesn't hold up the other.
 const STEPS_PER_TURN: usize = 64;

@@ -10,9 +10,9 @@ use ringd_messages::v3::{
     AuthenticateResponse, DeleteRangeRequest, DeleteRangeResponse, Method, RangeRequest, RangeResponse,
 };
 
-use super::channel::{Channel, Ended, Response};
 use super::context::Plan;
 use super::error::FleetError;
+use crate::channel::{Channel, Ended, Response};
 use crate::stream::CONNECT_TIMEOUT;
 use crate::target::Target;
 

@@ -4,7 +4,6 @@
 //! all is removed. Each phase has a time limit, and a signal ends the current one.
 
 mod backoff;
-mod channel;
 mod client;
 mod context;
 mod crowd;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::tally::{FailureKind, Notice, Outage, Tally};
 use crate::cli::FleetOptions;
-use crate::report::{latency_json, times_header, times_row};
+use crate::format::{latency_json, times_header, times_row};
 
 /// The text lists only the longest outages.
 const OUTAGES_MAX: usize = 10;

@@ -14,9 +14,9 @@ use super::objects::{
     DIRECTORIES, Kind, NAMESPACE_PODS, Values, directory_prefix, namespace_prefix, push_key, written_at,
 };
 use super::results::{Group, Results};
+use crate::connection::{Connection, READ_BUFFER_BYTES};
 use crate::results::BenchError;
 use crate::target::Target;
-use crate::v3::connection::{Connection, READ_BUFFER_BYTES};
 
 pub const APISERVERS: usize = 3;
 /// Maximum number of open calls per connection. Further calls wait in the client, as in Go's gRPC client. ringd accepts

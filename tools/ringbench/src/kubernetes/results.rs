@@ -6,7 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::report::{latency_json, times_header, times_row};
+use crate::format::{latency_json, times_header, times_row};
 use crate::results::{Measurement, histogram, record};
 
 /// A number of nodes is only supported if the 99th percentiles of latency and watch delay are below this limit.

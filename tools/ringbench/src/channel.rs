@@ -9,9 +9,9 @@ use prost::Message;
 use ringbench::grpc::{CallError, Details, GrpcConnection, GrpcEvent};
 use ringd_messages::v3::Method;
 
+use crate::connection::{Closed, Connection};
 use crate::stream::ServerStream;
 use crate::target::Target;
-use crate::v3::connection::{Closed, Connection};
 
 /// Why a connection has ended.
 pub enum Ended {

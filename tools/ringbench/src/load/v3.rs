@@ -3,9 +3,6 @@
 //! Latency is the time from the encoding of a request to the last byte of its response. For watches, it is the time from the
 //! encoding of a put request to the last byte of each event.
 
-pub mod connection;
-mod messages;
-
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -14,14 +11,14 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll};
 use ringbench::grpc::{GrpcEvent, StreamMap};
 
+pub use super::messages::V3Operation;
+use super::messages::{FIRST_LEASE, MessageTemplate, authenticate, authentication_token, grant_lease, renew_lease};
+use crate::connection::{Connection, READ_BUFFER_BYTES};
 use crate::process;
 use crate::progress::Progress;
 use crate::results::{BenchError, Measurement};
 use crate::rng::Rng;
 use crate::stream::TlsTarget;
-use connection::{Connection, READ_BUFFER_BYTES};
-pub use messages::V3Operation;
-use messages::{FIRST_LEASE, MessageTemplate, authenticate, authentication_token, grant_lease, renew_lease};
 
 /// The test ends when no connection has received anything for this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

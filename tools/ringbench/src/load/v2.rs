@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Registry};
 
-use crate::http::{RequestTemplate, ResponseScan, scan_response};
+use crate::load::http::{RequestTemplate, ResponseScan, scan_response};
 use crate::process;
 use crate::progress::Progress;
 use crate::results::{BenchError, Measurement};
@@ -391,7 +391,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::http::{RequestOptions, V2Operation};
+    use crate::load::http::{RequestOptions, V2Operation};
 
     /// Starts a server that sends `response` for each request, and closes a connection after `per_connection` of them.
     fn start_server(response: &'static [u8], per_connection: usize) -> SocketAddr {
