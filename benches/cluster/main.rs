@@ -112,7 +112,15 @@ impl Bench<'_> {
     fn load(&self, cluster: &Cluster, member: usize, keys: u64, seconds: f64) -> Result<Sample, Error> {
         let before = cluster.cpu()?;
         let mut command = Command::new(&self.ringbench);
-        command.args(["put", "--json", "--warmup", "0s", "--target", &format!("http://{}", cluster.client(member))]);
+        command.args([
+            "put",
+            "--json",
+            "--ignore-quota",
+            "--warmup",
+            "0s",
+            "--target",
+            &format!("http://{}", cluster.client(member)),
+        ]);
         command.args(["--clients", &CLIENTS.to_string(), "--key-space", &keys.to_string()]);
         command.args(["--duration", &format!("{seconds}s")]).stdin(Stdio::null());
         let output = command.output()?;

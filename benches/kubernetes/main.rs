@@ -197,7 +197,15 @@ impl Bench<'_> {
         let targets: Vec<String> = (0..self.members).filter_map(|number| cluster.tls_url(number)).collect();
         let pods_per_node = self.options.pods_per_node;
         let mut command = Command::new(self.ringbench);
-        command.args(["kubernetes", "--json", "--target", &targets.join(","), "--nodes", &nodes.to_string()]);
+        command.args([
+            "kubernetes",
+            "--json",
+            "--ignore-quota",
+            "--target",
+            &targets.join(","),
+            "--nodes",
+            &nodes.to_string(),
+        ]);
         command.args(["--pods-per-node", &pods_per_node.to_string(), "--duration", &format!("{seconds}s")]);
         // A compaction belongs to each measurement.
         command.args(["--compaction-interval", &format!("{}s", seconds / 2.0)]);

@@ -186,10 +186,10 @@ def main(apiserver, ringd, ringbench):
             RecordedCluster.start_store(cluster)
             load = "--nodes=3", "--pods-per-node=1", "--pod-lifetime=3s", "--compaction-interval=1s", "--warmup=0", "--duration=10s"
             target = f"--target=http://127.0.0.1:{cluster.client}"
-            subprocess.run([ringbench, "kubernetes", target, *load, "--restart-apiserver"], check=True)
-            # Unlike a kube-apiserver, the benchmark first counts all objects, and then creates several in each transaction.
+            subprocess.run([ringbench, "kubernetes", target, *load, "--restart-apiserver", "--ignore-quota"], check=True)
+            # Unlike a kube-apiserver, the benchmark first counts all objects and all keys, and then creates several in each transaction.
             # These requests aren't compared.
-            sent = forms(request for request in cluster.recorder.requests[1:] if not creates_several(*request))
+            sent = forms(request for request in cluster.recorder.requests[2:] if not creates_several(*request))
             for recorder in cluster.recorders:
                 recorder.server.stop(None)
     unknown = {name for name in sent if name not in recorded and not name.startswith(STREAM)}

@@ -1,5 +1,6 @@
 //! Runs `ringbench`, and reads its report. `ringbench` doesn't use the core of a pinned server.
 
+use std::io::{BufReader, Seek};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -43,14 +44,19 @@ impl Ringbench {
     ) -> Result<Value, Error> {
         let mut command = Command::new(&self.path);
         arguments(&mut command);
-        command.arg("--json").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // The servers belong to the benchmark, which would count the readings of their sizes as their work.
+        if command.get_args().next().is_some_and(|name| name != "wal") {
+            command.arg("--ignore-quota");
+        }
+        command.arg("--json").stdin(Stdio::null()).stderr(Stdio::piped());
         let started = Instant::now();
-        let mut child = command.spawn()?;
+        // With a row for each second, the report can exceed the buffer of a pipe.
+        let mut report = tempfile::tempfile()?;
+        let mut child = command.stdout(report.try_clone()?).spawn()?;
         if is_server_pinned {
             pin(child.id(), &self.cores)?;
         }
         if let Some(limit) = limit {
-            // The report is smaller than the buffer of a pipe, so that `ringbench` can end before the report is read.
             while child.try_wait()?.is_none() {
                 if started.elapsed() > limit {
                     child.kill()?;
@@ -64,7 +70,8 @@ impl Ringbench {
         if !output.status.success() {
             return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()).into());
         }
-        Ok(serde_json::from_slice(&output.stdout)?)
+        report.rewind()?;
+        Ok(serde_json::from_reader(BufReader::new(report))?)
     }
 }
 

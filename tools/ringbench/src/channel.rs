@@ -9,7 +9,7 @@ use prost::Message;
 use ringbench::grpc::{CallError, Details, GrpcConnection, GrpcEvent};
 use ringd_messages::v3::Method;
 
-use crate::connection::{Closed, Connection};
+use crate::connection::{Closed, Connection, Socket};
 use crate::stream::ServerStream;
 use crate::target::Target;
 
@@ -79,14 +79,20 @@ impl Channel {
 
         // mio may report an event before the socket is connected.
         if let Some(socket) = self.dialing.take_if(|socket| socket.peer_addr().is_ok()) {
-            let stream = ServerStream::new(socket, target.tls.as_ref())?;
-            self.connection = Some(Connection::new(stream, GrpcConnection::with_details(target.tls.is_some(), None)));
+            let socket = Socket::new(ServerStream::new(socket, target.grpc_tls.as_ref())?);
+            let grpc = GrpcConnection::with_details(target.tls.is_some(), None);
+            self.connection = Some(Connection { socket, grpc });
         }
         Ok(())
     }
 
     fn grpc(&mut self) -> &mut GrpcConnection {
         &mut self.connection.as_mut().expect("calls need an open channel").grpc
+    }
+
+    /// The server's limit of concurrent streams.
+    pub fn streams_max(&mut self) -> usize {
+        self.grpc().streams_max()
     }
 
     /// Begins a call, and returns its stream.
@@ -114,20 +120,12 @@ fn read(
     buffer: &mut [u8],
     events: &mut Vec<GrpcEvent>,
 ) -> Result<(), Closed> {
-    connection.handle_event()?;
+    connection.socket.handle_event(event)?;
     while connection.receive(buffer, events)? {}
-
-    // If the end has arrived together with data, no further event follows.
-    if event.is_read_closed() { Err(Closed(None)) } else { Ok(()) }
+    Ok(())
 }
 
-fn ended(connection: &mut Connection, Closed(error): Closed) -> Ended {
-    let details = details(connection);
-    let cause = match error {
-        _ if details.has_go_away => "the server sent GOAWAY".to_owned(),
-        Some(error) if error.raw_os_error().is_some() => ringd_client::plain(&error),
-        Some(error) => ringd_client::tls_words(&error),
-        None => "the server closed the connection".to_owned(),
-    };
-    if details.has_settings { Ended::Interrupted(cause) } else { Ended::Refused(cause) }
+fn ended(connection: &mut Connection, closed: Closed) -> Ended {
+    let cause = closed.to_string();
+    if details(connection).has_settings { Ended::Interrupted(cause) } else { Ended::Refused(cause) }
 }

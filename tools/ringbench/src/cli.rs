@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::load::v3::V3Operation;
-use crate::results::BenchError;
+use crate::error::BenchError;
 use crate::stream::CONNECT_TIMEOUT;
 
 /// By default, Linux has about 28,000 ports for the connections to one server.
@@ -49,7 +48,7 @@ pub enum Command {
     /// Three kube-apiservers renew the lease of each node every 10 seconds, update the status of each node every 5
     /// minutes, create, change and delete pods with their events, watch all kinds of objects except events, list pods,
     /// and compact the history. Requests begin at planned times, even if the server is slow, and latency counts from
-    /// these times. The server must be new and without data.
+    /// these times. The server must have no keys below /registry/. If it has other keys, the test doesn't compact.
     Kubernetes(KubernetesOptions),
     /// Simulate a fleet of workers, and measure whether they stay registered
     ///
@@ -92,9 +91,10 @@ pub struct WalBenchOptions {
 
 #[derive(Clone, Debug, Args)]
 pub struct LoadOptions {
-    /// URL of the server: http://HOST:PORT or https://HOST:PORT
-    #[arg(long, default_value = "http://127.0.0.1:2379")]
-    pub target: TargetUrl,
+    /// URLs of the members of one cluster, separated by commas: http://HOST:PORT or https://HOST:PORT; the connections are
+    /// distributed among them
+    #[arg(long, value_name = "URL,...", default_value = "http://127.0.0.1:2379", value_delimiter = ',')]
+    pub target: Vec<TargetUrl>,
     /// Number of connections; each connection (v3: each stream) has one request at a time
     #[arg(long, default_value_t = 64, value_parser = count(MAX_CLIENTS))]
     pub clients: usize,
@@ -124,19 +124,34 @@ pub struct LoadOptions {
     /// Open a new connection for each request, with a full TLS handshake for https targets (not with `v3`)
     #[arg(long)]
     pub new_connections: bool,
-    /// Limit the requests per second of all connections together (not with `v3`); by default, each connection sends its
-    /// next request as soon as it has a response
+    /// Plan this many requests per second for all connections together (`v3 watch` and `v3 prefixes`: writes), and count
+    /// latencies from the planned times; by default, each connection sends its next request as soon as it has a response
     #[arg(long, value_name = "N", value_parser = rate)]
     pub rate: Option<f64>,
-    /// Don't write the keys before a test that reads them: `get`, `v3 get`, `v3 list` or `v3 txn`
+    /// Percentage of the requests of `put`, `v3 put` or `v3 txn` that read a random key instead
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=100))]
+    pub read_percent: u8,
+    /// Time without any response after which the requests of a connection count as timeouts
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = interval)]
+    pub timeout: Duration,
+    /// Don't write the keys before a test that reads them: `get`, `v3 get`, `v3 list`, `v3 txn` or one with --read-percent
     #[arg(long)]
     pub no_fill: bool,
+    /// Delete the keys that this run has written, and revoke its leases, at the end or after Ctrl-C
+    #[arg(long)]
+    pub clean_up: bool,
     /// Poll for responses without sleeping; this occupies a CPU core, but the server spends no time on waking up ringbench
     #[arg(long)]
     pub spin: bool,
     /// Process ID of a server on this machine, to measure the CPU time that it spends on each request
     #[arg(long, value_name = "PID")]
     pub server_pid: Option<u32>,
+    /// Keep writing when the server could exceed 80 % of its quota; a full quota makes the writes of all clients fail
+    #[arg(long)]
+    pub ignore_quota: bool,
+    /// Name of this run in `ringbench report`; runs with the same label are rounds of one measurement
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
     /// Print the results as one JSON object instead of text
     #[arg(long)]
     pub json: bool,
@@ -187,12 +202,21 @@ pub struct KubernetesOptions {
     /// Restart a kube-apiserver in the middle of the measurement, so that it lists all leases, nodes and pods
     #[arg(long)]
     pub restart_apiserver: bool,
+    /// Delete the objects and revoke the leases of the test, at the end or after Ctrl-C
+    #[arg(long)]
+    pub clean_up: bool,
     #[command(flatten)]
     pub tls: TlsFiles,
     /// Process ID of a server on this machine, to measure its CPU time, and to begin only when it has ended the background work
     /// for the created objects
     #[arg(long, value_name = "PID")]
     pub server_pid: Option<u32>,
+    /// Keep writing when the server could exceed 80 % of its quota; a full quota makes the writes of all clients fail
+    #[arg(long)]
+    pub ignore_quota: bool,
+    /// Name of this run in `ringbench report`; runs with the same label are rounds of one measurement
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
     /// Print the results as one JSON object instead of text
     #[arg(long)]
     pub json: bool,
@@ -231,6 +255,12 @@ pub struct FleetOptions {
     pub user: Option<String>,
     #[command(flatten)]
     pub tls: TlsFiles,
+    /// Keep writing when the server could exceed 80 % of its quota; a full quota makes the writes of all clients fail
+    #[arg(long)]
+    pub ignore_quota: bool,
+    /// Name of this run in `ringbench report`; runs with the same label are rounds of one measurement
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
     /// Print the results as one JSON object instead of text, and each notice on standard error as a line of JSON
     #[arg(long)]
     pub json: bool,
@@ -249,6 +279,38 @@ pub struct V3Options {
     pub writers: usize,
     #[command(flatten)]
     pub load: LoadOptions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum V3Operation {
+    /// Read random keys
+    Get,
+    /// Read all keys below --prefix with each request
+    List,
+    /// Write random keys
+    Put,
+    /// Write random keys in transactions like those of Kubernetes: put if the key exists, otherwise get
+    Txn,
+    /// Write one key that all streams watch, and count each event
+    Watch,
+    /// Let each stream watch its own key range, write to a random one of these ranges, and count each event
+    Prefixes,
+    /// Renew leases, one on each stream
+    Lease,
+}
+
+impl V3Operation {
+    pub fn name(self) -> &'static str {
+        match self {
+            V3Operation::Get => "v3 get",
+            V3Operation::List => "v3 list",
+            V3Operation::Put => "v3 put",
+            V3Operation::Txn => "v3 txn",
+            V3Operation::Watch => "v3 watch",
+            V3Operation::Prefixes => "v3 prefixes",
+            V3Operation::Lease => "v3 lease",
+        }
+    }
 }
 
 /// The URL of a server.
@@ -363,7 +425,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|time| if time.is_zero() { Err("must not be zero".into()) } else { Ok(time) })
 }
 
-/// A [`Schedule`](crate::schedule::Schedule) counts its ticks in 32 bits, which lasts for 49 days.
+/// The limit keeps the sums of a fleet's times from overflowing.
 fn fleet_time(text: &str) -> Result<Duration, String> {
     const MAX: Duration = Duration::from_secs(14 * 86_400);
     interval(text).and_then(|time| if time > MAX { Err("must be at most 14 days".into()) } else { Ok(time) })

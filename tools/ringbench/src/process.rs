@@ -3,21 +3,54 @@
 use std::fs;
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::error::BenchError;
+use crate::interrupt::Interrupt;
+
 /// Linux reports CPU times in hundredths of a second on every architecture except Alpha.
 const TICKS_PER_SECOND: u64 = 100;
 
+/// The CPU times of the server of `--server-pid`, and of ringbench.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CpuTimes {
+    pub server: Option<Duration>,
+    pub own: Duration,
+}
+
+impl CpuTimes {
+    pub fn read(server_pid: Option<u32>) -> Self {
+        let own = clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default();
+        Self { server: server_pid.and_then(cpu_time), own }
+    }
+
+    pub fn since(self, before: Self) -> Self {
+        let server = self.server.zip(before.server).map(|(after, before)| after.saturating_sub(before));
+        Self { server, own: self.own.saturating_sub(before.own) }
+    }
+}
+
+/// The average number of cores that were busy.
+pub fn cores(cpu: Duration, elapsed: Duration) -> f64 {
+    if elapsed.is_zero() { 0.0 } else { cpu.div_duration_f64(elapsed) }
+}
+
+pub fn check_exists(pid: Option<u32>) -> Result<(), BenchError> {
+    pid.filter(|pid| cpu_time(*pid).is_none()).map_or(Ok(()), |pid| Err(BenchError::NoSuchProcess { pid }))
+}
+
 /// Returns the user and system time of all threads of the process, or `None` if `/proc` doesn't have it.
-pub fn cpu_time(pid: u32) -> Option<Duration> {
+fn cpu_time(pid: u32) -> Option<Duration> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     cpu_ticks(&stat).map(|ticks| Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
-/// Waits until the process has hardly used the processor for a second, but at most for a minute.
-pub fn wait_until_idle(pid: u32) {
+/// Waits until the process has hardly used the processor for a second, but at most for a minute, or until Ctrl-C.
+pub fn wait_until_idle(pid: u32, interrupt: &Interrupt) {
     /// Writing a snapshot takes several times as much, even with its pauses.
     const IDLE_MAX: Duration = Duration::from_millis(20);
 
-    for _ in 0..60 {
+    for _ in (0..60).take_while(|_| !interrupt.has_happened()) {
         let before = cpu_time(pid);
         std::thread::sleep(Duration::from_secs(1));
         if cpu_time(pid).zip(before).is_none_or(|(after, before)| after.saturating_sub(before) <= IDLE_MAX) {

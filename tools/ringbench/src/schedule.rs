@@ -5,7 +5,16 @@ use std::time::Duration;
 /// A prime that is larger than any number of objects, so multiplying by it modulo that number permutes the objects.
 const STRIDE: u64 = 4_294_967_291;
 /// Operations begin at multiples of this time, so that the load generator doesn't wake up for each operation.
-pub const TICK: Duration = Duration::from_millis(1);
+const TICK: Duration = Duration::from_millis(1);
+
+/// The first time after `now` at which an operation can be planned.
+pub fn next_tick(now: Duration) -> Duration {
+    round_up(now.as_nanos() + 1)
+}
+
+fn round_up(nanos: u128) -> Duration {
+    Duration::from_nanos((nanos as u64).next_multiple_of(TICK.as_nanos() as u64))
+}
 
 /// An operation on each of several objects, evenly distributed over a period that repeats.
 #[derive(Clone, Debug)]
@@ -15,11 +24,18 @@ pub struct Schedule {
     period: Duration,
     /// Number of operations that have begun.
     begun: u64,
+    next_time: Option<Duration>,
 }
 
 impl Schedule {
     pub fn new(start: Duration, objects: u32, period: Duration) -> Self {
-        Self { start, objects, period, begun: 0 }
+        let schedule = Self { start, objects, period, begun: 0, next_time: None };
+        Self { next_time: schedule.plan_next(), ..schedule }
+    }
+
+    /// Operations on `objects` objects in turn, `rate` per second in all.
+    pub fn with_rate(start: Duration, objects: u32, rate: f64) -> Self {
+        Self::new(start, objects, Duration::from_secs_f64(f64::from(objects) / rate))
     }
 
     pub fn per_second(&self) -> f64 {
@@ -28,23 +44,28 @@ impl Schedule {
 
     /// The planned time of the next operation. `None` without objects.
     pub fn next_time(&self) -> Option<Duration> {
+        self.next_time
+    }
+
+    fn plan_next(&self) -> Option<Duration> {
         let objects = u64::from(self.objects);
         let (round, place) = (self.begun.checked_div(objects)?, self.begun % objects);
         let nanos = u128::from(round) * self.period.as_nanos()
             + u128::from(place) * self.period.as_nanos() / u128::from(objects)
             + self.start.as_nanos();
-        let ticks = nanos.div_ceil(TICK.as_nanos()) as u32;
-        Some(TICK * ticks)
+        Some(round_up(nanos))
     }
 
     /// Returns the next operation if its time has come: the number of an object, and the planned time.
     pub fn take_due(&mut self, now: Duration) -> Option<(u32, Duration)> {
-        let planned_at = self.next_time().filter(|time| *time <= now)?;
+        let planned_at = self.next_time.filter(|time| *time <= now)?;
         let objects = u64::from(self.objects);
         let place = self.begun % objects;
         self.begun += 1;
+        self.next_time = self.plan_next();
+
         // The permutation spreads consecutive operations over the keys.
-        Some(((u128::from(place) * u128::from(STRIDE) % u128::from(objects)) as u32, planned_at))
+        Some(((place * STRIDE % objects) as u32, planned_at))
     }
 }
 

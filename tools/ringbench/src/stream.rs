@@ -11,8 +11,6 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
-use crate::results::BenchError;
-
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TLS settings for an https target.
@@ -60,29 +58,27 @@ impl ServerStream {
         tls: Option<&TlsTarget>,
         registry: &Registry,
         token: usize,
-    ) -> Result<Self, BenchError> {
-        let failed = |source| BenchError::Connect { address, source };
-        let socket = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(failed)?;
-        socket.set_nonblocking(true).map_err(failed)?;
-        let mut stream = Self::new(TcpStream::from_std(socket), tls).map_err(failed)?;
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        registry.register(stream.socket(), Token(token), interest).map_err(failed)?;
-        Ok(stream)
+    ) -> io::Result<Self> {
+        let socket = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        socket.set_nonblocking(true)?;
+        Self::register(TcpStream::from_std(socket), tls, registry, token)
     }
 
-    /// Uses a socket that is connected.
+    /// Like [`ServerStream::connect`], but doesn't wait. A read or a write reports the failure.
+    pub fn dial(address: SocketAddr, tls: Option<&TlsTarget>, registry: &Registry, token: usize) -> io::Result<Self> {
+        Self::register(TcpStream::connect(address)?, tls, registry, token)
+    }
+
+    fn register(mut socket: TcpStream, tls: Option<&TlsTarget>, registry: &Registry, token: usize) -> io::Result<Self> {
+        registry.register(&mut socket, Token(token), Interest::READABLE | Interest::WRITABLE)?;
+        Self::new(socket, tls)
+    }
+
     pub fn new(socket: TcpStream, tls: Option<&TlsTarget>) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         let Some(tls) = tls else { return Ok(Self::Plain(socket)) };
         let session = ClientConnection::new(Arc::clone(&tls.config), tls.host.clone()).map_err(io::Error::other)?;
         Ok(Self::Tls(Box::new(TlsConnection { socket, session, is_drained: false })))
-    }
-
-    pub fn socket(&mut self) -> &mut TcpStream {
-        match self {
-            Self::Plain(socket) => socket,
-            Self::Tls(connection) => &mut connection.socket,
-        }
     }
 
     /// Must be called first for each event of the socket. Sends TLS records that didn't fit into the socket before.
@@ -107,10 +103,17 @@ impl TlsConnection {
             match self.session.write_tls(&mut self.socket) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error),
+                Err(error) => return Err(self.alert().unwrap_or(error)),
             }
         }
         Ok(())
+    }
+
+    /// The error that the server has sent before it closed the connection. With TLS 1.3, a server rejects the client's certificate only
+    /// after the client has begun to send.
+    fn alert(&mut self) -> Option<io::Error> {
+        self.session.read_tls(&mut self.socket).ok()?;
+        self.session.process_new_packets().err().map(io::Error::other)
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -131,7 +131,7 @@ impl Client {
 
     fn check_time(&mut self, context: &mut Context) {
         if let Some((_, step)) = self.oldest_wait().filter(|(since, _)| *since + TIMEOUT <= context.now) {
-            context.tally.count_failure(FailureKind::Timeout, step, format!("no answer in {} s", TIMEOUT.as_secs()));
+            context.count_failure(FailureKind::Timeout, step, format!("no answer in {} s", TIMEOUT.as_secs()));
             self.leave_member(context);
         }
     }
@@ -145,7 +145,7 @@ impl Client {
 
         if self.channel.is_none() {
             self.dialed_at = context.now;
-            match Channel::dial(&plan.targets[self.target], context.poll.registry(), self.index) {
+            match Channel::dial(&plan.targets[self.target], context.poller.registry(), self.index) {
                 Ok(channel) => self.channel = Some(channel),
                 Err(ended) => self.lose(ended, context),
             }
@@ -166,7 +166,7 @@ impl Client {
             Ended::Refused(cause) => (FailureKind::Rejected, CONNECT, cause),
             Ended::Interrupted(cause) => (FailureKind::Interrupted, "connection", cause),
         };
-        context.tally.count_failure(kind, step, cause);
+        context.count_failure(kind, step, cause);
         self.leave_member(context);
     }
 
@@ -230,12 +230,12 @@ impl Client {
         }
 
         if is_token_error && may_be_stale {
-            return context.tally.count_failure(FailureKind::OldToken, step, cause);
+            return context.count_failure(FailureKind::OldToken, step, cause);
         }
         if error.code == "OK" {
-            context.tally.count_failure(FailureKind::Interrupted, step, "the server ended the call".to_owned());
+            context.count_failure(FailureKind::Interrupted, step, "the server ended the call".to_owned());
         } else {
-            context.tally.count_failure(FailureKind::Rejected, step, cause);
+            context.count_failure(FailureKind::Rejected, step, cause);
         }
 
         // Calls that fail together count as one attempt.

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use mio::Poll;
 use ringd_messages::v3::AuthenticateRequest;
 
 use super::keys::Keys;
-use super::tally::Tally;
+use super::tally::{FailureKind, Tally};
+use crate::error::BenchError;
+use crate::poller::Poller;
+use crate::quota::QuotaGuard;
 use crate::rng::Rng;
 use crate::target::Target;
 
@@ -20,7 +22,10 @@ pub struct Plan {
 
 pub struct Context<'a> {
     pub plan: &'a Plan,
-    pub poll: Poll,
+    pub poller: Poller,
+    pub guard: QuotaGuard,
+    /// The guard has refused a write.
+    pub refusal: Option<BenchError>,
     /// The time since the first worker began.
     pub now: Duration,
     pub rng: Rng,
@@ -31,6 +36,10 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    pub fn count_failure(&mut self, kind: FailureKind, step: &'static str, cause: String) {
+        self.tally.count_failure(kind, step, cause, self.now);
+    }
+
     pub fn note_version(&mut self, key: usize, version: i64) {
         self.versions[key] = self.versions[key].max(version);
     }

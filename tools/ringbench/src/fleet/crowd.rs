@@ -1,11 +1,10 @@
 //! Runs all workers and the writer on one thread.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use mio::Events;
 use mio::event::Event;
-use mio::{Events, Poll};
 
 use super::client::{Client, NEVER};
 use super::context::{Context, Plan};
@@ -13,6 +12,9 @@ use super::tally::Tally;
 use super::worker::Worker;
 use super::writer::Writer;
 use crate::connection::READ_BUFFER_BYTES;
+use crate::error::BenchError;
+use crate::poller::Poller;
+use crate::quota::QuotaGuard;
 use crate::rng::Rng;
 
 /// A turn handles at most this many sockets, and as many timers, so that a crowd of either doesn't hold up the other.
@@ -25,14 +27,15 @@ pub struct Crowd<'a> {
     /// The client of each worker and then that of the writer, with the time of its next step.
     clients: Vec<(Client, Duration)>,
     timers: BTreeSet<(Duration, usize)>,
-    start: Instant,
 }
 
 impl<'a> Crowd<'a> {
-    pub fn new(plan: &'a Plan, rng: Rng) -> io::Result<Self> {
+    pub fn new(plan: &'a Plan, rng: Rng, guard: QuotaGuard) -> Result<Self, BenchError> {
         let context = Context {
             plan,
-            poll: Poll::new()?,
+            poller: Poller::new()?,
+            guard,
+            refusal: None,
             now: Duration::ZERO,
             rng,
             buffer: vec![0; READ_BUFFER_BYTES],
@@ -43,21 +46,17 @@ impl<'a> Crowd<'a> {
         let clients =
             (0..=plan.workers).map(|index| (Client::new(index, plan.targets.len()), Duration::ZERO)).collect();
         let timers = (0..=plan.workers).map(|index| (Duration::ZERO, index)).collect();
-        Ok(Self { context, workers, writer: Writer::default(), clients, timers, start: Instant::now() })
+        Ok(Self { context, workers, writer: Writer::default(), clients, timers })
     }
 
-    /// Handles sockets and timers for this time, or until a signal arrives.
-    pub fn run_for(&mut self, time: Duration) -> io::Result<()> {
-        let (end, mut events) = (self.start.elapsed() + time, Events::with_capacity(STEPS_PER_TURN));
+    /// Handles sockets and timers for this time.
+    pub fn run_for(&mut self, time: Duration) -> Result<(), BenchError> {
+        let (end, mut events) = (self.context.poller.now() + time, Events::with_capacity(STEPS_PER_TURN));
         while self.context.now < end {
             let next = self.timers.first().map_or(end, |(time, _)| end.min(*time));
-            match self.context.poll.poll(&mut events, Some(next.saturating_sub(self.start.elapsed()))) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => break,
-                result => result?,
-            }
-            events.iter().for_each(|event| self.step(event.token().0, Some(event)));
+            self.context.poller.wait(&mut events, next)?.for_each(|event| self.step(event.token().0, Some(event)));
 
-            self.context.now = self.start.elapsed();
+            self.context.now = self.context.poller.now();
             for _ in 0..STEPS_PER_TURN {
                 let Some(&(due, index)) = self.timers.first().filter(|(due, _)| *due <= self.context.now) else {
                     break;
@@ -67,12 +66,12 @@ impl<'a> Crowd<'a> {
             }
         }
 
-        self.context.now = self.start.elapsed();
+        self.context.now = self.context.poller.now();
         Ok(())
     }
 
     fn step(&mut self, index: usize, event: Option<&Event>) {
-        self.context.now = self.start.elapsed();
+        self.context.now = self.context.poller.now();
         let client = &mut self.clients[index].0;
         let next = match self.workers.get_mut(index) {
             Some(worker) => client.step(worker, event, &mut self.context),

@@ -1,16 +1,12 @@
 //! The errors of `ringbench fleet`.
 
-use std::io;
-
 use crate::cli::MAX_CLIENTS;
-use crate::results::BenchError;
+use crate::error::BenchError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
     #[error(transparent)]
     Bench(#[from] BenchError),
-    #[error("cannot {action}: {source}")]
-    Io { action: &'static str, source: io::Error },
     #[error(
         "{workers} workers need {needed} open files, but the hard limit is {limit}: \
          raise it with `ulimit -n {needed}` as root, or lower --workers"
@@ -20,14 +16,6 @@ pub enum FleetError {
         "one machine has ports for about {MAX_CLIENTS} connections to each URL: lower --workers, or add URLs to --target"
     )]
     TooManyWorkers,
-    #[error("cannot use {target}: {problem} ({remedy})")]
-    Unusable { target: String, problem: String, remedy: &'static str },
     #[error("the fleet has failed: {}", .0.join("; "))]
     Failed(Vec<String>),
-}
-
-impl FleetError {
-    pub fn io(action: &'static str) -> impl Fn(io::Error) -> Self {
-        move |source| Self::Io { action, source }
-    }
 }

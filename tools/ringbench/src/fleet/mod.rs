@@ -4,10 +4,10 @@
 //! all is removed. Each phase has a time limit, and a signal ends the current one.
 
 mod backoff;
+mod check;
 mod client;
 mod context;
 mod crowd;
-mod direct;
 mod error;
 mod keys;
 mod registration;
@@ -18,19 +18,19 @@ mod worker;
 mod writer;
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringd_messages::v3::AuthenticateRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::{FleetOptions, MAX_CLIENTS};
+use crate::error::BenchError;
+use crate::interrupt::Interrupt;
+use crate::process::CpuTimes;
 use crate::progress::Progress;
+use crate::quota::QuotaGuard;
 use crate::rng::Rng;
 use crate::target::Target;
-use crate::{output, process};
+use crate::{direct, output};
 use client::Role;
 use context::Plan;
 use crowd::Crowd;
@@ -42,17 +42,14 @@ use report::Report;
 const OTHER_FILES: u64 = 32;
 /// How often a phase checks whether it has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Signals within this time count as one. `timeout` sends its signal twice, and `sudo` may repeat that of the terminal.
-const SIGNAL_ECHO: Duration = Duration::from_millis(500);
 
 struct Run<'a> {
     options: &'a FleetOptions,
     crowd: Crowd<'a>,
-    has_signal: Arc<AtomicBool>,
-    signalled_at: Option<Duration>,
+    interrupt: &'a Interrupt,
 }
 
-pub fn run(options: &FleetOptions) -> Result<(), FleetError> {
+pub fn run(options: &FleetOptions, interrupt: &Interrupt) -> Result<(), FleetError> {
     if options.workers as u64 > MAX_CLIENTS * options.target.len() as u64 {
         return Err(FleetError::TooManyWorkers);
     }
@@ -61,16 +58,15 @@ pub fn run(options: &FleetOptions) -> Result<(), FleetError> {
     // There is no option for the seed, because runs at the same time need different keys and leases.
     let seed = RandomState::new().hash_one(());
     let plan = plan(options, seed)?;
-    direct::check(&plan)?;
+    check::check(&plan)?;
 
-    let has_signal = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&has_signal)).map_err(FleetError::io("handle signals"))?;
-    }
-    let crowd = Crowd::new(&plan, Rng::new(seed)).map_err(FleetError::io("wait for sockets"))?;
-    let report = Run { options, crowd, has_signal, signalled_at: None }.measure()?;
+    let guard =
+        QuotaGuard::start(&plan.targets, options.ignore_quota || options.rate == 0.0, writer::cost(&plan.keys.root));
+    interrupt.catch()?;
+    let crowd = Crowd::new(&plan, Rng::new(seed), guard)?;
+    let report = Run { options, crowd, interrupt }.measure()?;
 
-    output::print(&if options.json { format!("{}\n", report.json()) } else { report.text() });
+    output::print(&if options.json { report.json() } else { report.text() });
     let problems = report.problems();
     if problems.is_empty() { Ok(()) } else { Err(FleetError::Failed(problems)) }
 }
@@ -83,14 +79,13 @@ fn raise_file_limit(workers: usize) -> Result<(), FleetError> {
 
     let current = current.map(|limit| limit.max(needed));
     setrlimit(Resource::Nofile, Rlimit { current, maximum })
-        .map_err(|error| FleetError::io("raise the limit of open files")(error.into()))
+        .map_err(|error| BenchError::io("raise the limit of open files")(error.into()).into())
 }
 
 fn plan(options: &FleetOptions, seed: u64) -> Result<Plan, FleetError> {
-    let login = options.user.as_ref().and_then(|user| user.split_once(':'));
     Ok(Plan {
-        targets: options.target.iter().map(|url| Target::resolve(url, &options.tls)).collect::<Result<_, _>>()?,
-        login: login.map(|(name, password)| AuthenticateRequest { name: name.into(), password: password.into() }),
+        targets: Target::resolve_all(&options.target, &options.tls)?,
+        login: direct::login(options.user.as_deref()),
         keys: Keys::new(&options.prefix, seed, options.workers, options.group_size),
         workers: options.workers,
         ttl: options.ttl,
@@ -102,23 +97,25 @@ impl<'a> Run<'a> {
         let (options, plan) = (self.options, self.crowd.context.plan);
         self.phase("start", options.timeout, |crowd| Some(plan.workers - crowd.context.tally.registered))?;
 
-        let (mut measured, mut own_cpu, mut unconfirmed) = Default::default();
+        let (mut own_cpu, mut unconfirmed) = Default::default();
         if self.crowd.context.tally.registered_at.is_some() {
-            (measured, own_cpu) = self.write()?;
+            own_cpu = self.write()?;
             unconfirmed = self.settle()?;
         }
 
-        let failed_writes = self.crowd.writer.leave();
+        let failed_writes = self.crowd.writer.leave(&mut self.crowd.context);
+        let is_interrupted = self.interrupt.has_happened();
         let tally = self.crowd.context.tally.clone();
         let left_leases = self.revoke_leases()?;
-        let has_left_keys = !direct::delete_keys(plan);
+        let has_left_keys = !check::delete_keys(plan);
 
         let (root, never_returned) = (&plan.keys.root, tally.away + unconfirmed);
         Ok(Report {
             options,
             root,
             tally,
-            measured,
+            is_interrupted,
+            refusal: self.crowd.context.refusal,
             own_cpu,
             never_returned,
             failed_writes,
@@ -127,18 +124,18 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Returns the duration, and the CPU time of ringbench.
-    fn write(&mut self) -> Result<(Duration, Duration), FleetError> {
-        let own_cpu = || process::cpu_time(std::process::id()).unwrap_or_default();
-        let (start, cpu_before) = (self.crowd.context.now, own_cpu());
+    /// Returns the CPU time of ringbench.
+    fn write(&mut self) -> Result<Duration, FleetError> {
+        let cpu_before = CpuTimes::read(None);
 
         self.crowd.writer.start(self.options.rate, &self.crowd.context);
         self.crowd.wake_writer();
-        self.phase("test", self.options.duration, |_| None)?;
+        self.phase("test", self.options.duration, |crowd| crowd.context.refusal.is_some().then_some(0))?;
 
         let end = self.crowd.context.now;
         self.crowd.writer.stop(end);
-        Ok((end - start, own_cpu().saturating_sub(cpu_before)))
+        self.crowd.context.tally.requests.stop(end);
+        Ok(CpuTimes::read(None).since(cpu_before).own)
     }
 
     /// Waits until all workers are present, have all events, and have renewed their leases once more. Otherwise a stall or a loss
@@ -155,7 +152,7 @@ impl<'a> Run<'a> {
 
         let Crowd { workers, context, .. } = &mut self.crowd;
         for worker in workers.iter().filter(|worker| !worker.is_settled(&context.versions)).collect::<Vec<_>>() {
-            worker.registration.record_wait(context);
+            worker.registration.record_wait(false, context);
             context.tally.missed_events += worker.watches.outstanding(&context.versions);
         }
         Ok(workers.iter().filter(|worker| worker.is_unconfirmed()).count())
@@ -174,16 +171,6 @@ impl<'a> Run<'a> {
         Ok(left(&self.crowd))
     }
 
-    fn take_signal(&mut self) -> bool {
-        let now = self.crowd.context.now;
-        let is_new = self.has_signal.swap(false, Ordering::Relaxed)
-            && self.signalled_at.is_none_or(|last| now >= last + SIGNAL_ECHO);
-        if is_new {
-            self.signalled_at = Some(now);
-        }
-        is_new
-    }
-
     /// Runs the crowd until the time limit, a signal, or until `missing` returns 0. That is the number of workers for which the phase
     /// waits, or `None` if it only waits for the time.
     fn phase(
@@ -196,7 +183,7 @@ impl<'a> Run<'a> {
         let mut progress = Progress::new(label, Instant::now());
         loop {
             let (elapsed, missing) = (self.crowd.context.now - start, missing(&self.crowd));
-            if missing == Some(0) || elapsed >= limit || self.take_signal() {
+            if missing == Some(0) || elapsed >= limit || self.interrupt.take() {
                 return Ok(());
             }
 
@@ -207,7 +194,7 @@ impl<'a> Run<'a> {
                 None => format!("{} workers away, {} lost leases", tally.away, tally.lost_leases),
             });
 
-            self.crowd.run_for(CHECK_INTERVAL.min(limit - elapsed)).map_err(FleetError::io("wait for sockets"))?;
+            self.crowd.run_for(CHECK_INTERVAL.min(limit - elapsed))?;
 
             let context = &mut self.crowd.context;
             for notice in std::mem::take(&mut context.tally.notices) {

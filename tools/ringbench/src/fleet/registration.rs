@@ -129,7 +129,7 @@ impl Registration {
 
     fn note_renewal(&mut self, ttl: Duration, client: &mut Client, context: &mut Context) {
         client.end_wait(RENEW);
-        self.record_wait(context);
+        self.record_wait(true, context);
 
         self.is_renewing = true;
         self.doubted_at.take_if(|time| *time <= self.sent_at);
@@ -139,16 +139,16 @@ impl Registration {
     fn note_loss(&mut self, client: &mut Client, context: &mut Context) {
         client.cancel(PUT);
         client.cancel(RENEW);
-        self.record_wait(context);
+        self.record_wait(false, context);
 
         context.tally.lost_leases += 1;
         *self = Self::default();
     }
 
     /// Records how long the renewal that is due has waited.
-    pub fn record_wait(&self, context: &mut Context) {
+    pub fn record_wait(&self, has_succeeded: bool, context: &mut Context) {
         if let Some(due) = self.late_since(context.now) {
-            context.tally.record_renewal(due, context.now);
+            context.tally.record_renewal(due, context.now, has_succeeded);
         }
     }
 

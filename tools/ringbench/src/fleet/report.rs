@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::tally::{FailureKind, Notice, Outage, Tally};
 use crate::cli::FleetOptions;
-use crate::format::{latency_json, times_header, times_row};
+use crate::error::BenchError;
+use crate::format::{Outcome, latency_json, times_header, times_row};
+use crate::{output, process, target};
 
 /// The text lists only the longest outages.
 const OUTAGES_MAX: usize = 10;
@@ -17,7 +19,9 @@ pub struct Report<'a> {
     /// The prefix of the run's keys.
     pub root: &'a str,
     pub tally: Tally,
-    pub measured: Duration,
+    pub is_interrupted: bool,
+    /// The guard of the quota has ended the writes.
+    pub refusal: Option<BenchError>,
     /// CPU time of ringbench during the measurement.
     pub own_cpu: Duration,
     /// Workers that are away at the end, or whose last renewal has no answer.
@@ -58,7 +62,12 @@ pub fn notice(notice: Notice, now: Duration, tally: &Tally, is_json: bool) -> St
 
 impl Report<'_> {
     fn target(&self) -> String {
-        self.options.target.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        target::list(&self.options.target)
+    }
+
+    fn outcome(&self) -> Outcome<'_> {
+        let (label, measurement) = (self.options.label.as_deref(), &self.tally.requests);
+        Outcome { label, measurement, is_interrupted: self.is_interrupted, problems: self.problems() }
     }
 
     fn never_registered(&self) -> usize {
@@ -66,7 +75,7 @@ impl Report<'_> {
     }
 
     fn own_cores(&self) -> f64 {
-        self.own_cpu.as_secs_f64() / self.measured.as_secs_f64().max(f64::MIN_POSITIVE)
+        process::cores(self.own_cpu, self.tally.requests.elapsed())
     }
 
     /// Why the run has failed. Empty if it has passed.
@@ -83,10 +92,10 @@ impl Report<'_> {
         ];
         let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name}: {count}"));
         let keys = format!("keys may be left: delete them with `ringctl del --prefix {}`", self.root);
-        counts.chain(self.has_left_keys.then_some(keys)).collect()
+        counts.chain(self.has_left_keys.then_some(keys)).chain(self.refusal.iter().map(ToString::to_string)).collect()
     }
 
-    pub fn json(&self) -> Value {
+    pub fn json(&self) -> String {
         let tally = &self.tally;
         let outages = tally.outages.iter().map(|outage| {
             json!({"begin_seconds": outage.begin.as_secs_f64(), "seconds": length(outage), "workers": outage.workers})
@@ -95,12 +104,12 @@ impl Report<'_> {
             json!({"kind": kind_name(*kind), "step": step, "cause": cause, "count": count})
         });
 
-        json!({
+        self.outcome().json(json!({
             "command": "fleet",
             "target": self.target(),
             "workers": self.options.workers,
             "ttl_seconds": self.options.ttl.as_secs(),
-            "seconds": self.measured.as_secs_f64(),
+            "rate": self.options.rate,
             "registered_seconds": tally.registered_at.map(|time| time.as_secs_f64()),
             "never_registered": self.never_registered(),
             "never_returned": self.never_returned,
@@ -121,13 +130,12 @@ impl Report<'_> {
             "own_delay_us": latency_json(&tally.own_delay),
             "own_cores": self.own_cores(),
             "has_passed": self.problems().is_empty(),
-            "problems": self.problems(),
-        })
+        }))
     }
 
     pub fn text(&self) -> String {
         let (tally, workers, ttl) = (&self.tally, self.options.workers, self.options.ttl.as_secs());
-        let seconds = self.measured.as_secs_f64();
+        let seconds = tally.requests.elapsed().as_secs_f64();
         let mut lines = vec![format!("fleet {}: {workers} workers, TTL {ttl} s, {seconds:.1} s", self.target())];
 
         lines.push(match tally.registered_at {
@@ -155,11 +163,12 @@ impl Report<'_> {
             ("ringbench delay", &tally.own_delay),
         ];
         lines.extend(times.iter().filter(|(_, times)| !times.is_empty()).map(|(name, times)| times_row(name, times)));
+        lines.extend(self.outcome().text(15));
 
         let verdict = if self.problems().is_empty() { "passed" } else { "FAILED" };
         lines.push(format!("result          {verdict}"));
         lines.extend(self.problems().iter().map(|problem| format!("  {problem}")));
-        lines.join("\n") + "\n"
+        output::lines(&lines)
     }
 
     fn longest_outages(&self) -> impl Iterator<Item = String> {

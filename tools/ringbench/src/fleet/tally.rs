@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
+use crate::failure::{CALL_FAILED, Failure};
+use crate::measurement::{Measurement, Times};
 
 /// The messages of a server may all differ, for example by an ID.
 const CAUSES_MAX: usize = 100;
@@ -53,21 +54,17 @@ pub struct Tally {
     pub unexpected_events: u64,
     /// The number of failures by kind, step and cause.
     pub failures: BTreeMap<(FailureKind, &'static str, String), u64>,
-    pub renewals: Histogram<u64>,
-    pub writes: Histogram<u64>,
-    pub events: Histogram<u64>,
+    /// The renewals and the writes together, and the failed attempts.
+    pub requests: Measurement,
+    pub renewals: Times,
+    pub writes: Times,
+    pub events: Times,
     /// How late ringbench itself began what was due.
-    pub own_delay: Histogram<u64>,
-}
-
-/// These histograms grow as needed, because an outage can last for any time.
-fn record(times: &mut Histogram<u64>, due: Duration, now: Duration) {
-    times.record(now.saturating_sub(due).as_nanos() as u64).expect("the histogram grows");
+    pub own_delay: Times,
 }
 
 impl Tally {
     pub fn new(workers: usize) -> Self {
-        let times = || Histogram::new(3).expect("a valid precision");
         Self {
             workers,
             registered: 0,
@@ -80,10 +77,11 @@ impl Tally {
             missed_events: 0,
             unexpected_events: 0,
             failures: BTreeMap::new(),
-            renewals: times(),
-            writes: times(),
-            events: times(),
-            own_delay: times(),
+            requests: Measurement::new(Duration::MAX..Duration::MAX),
+            renewals: Times::default(),
+            writes: Times::default(),
+            events: Times::default(),
+            own_delay: Times::default(),
         }
     }
 
@@ -91,6 +89,7 @@ impl Tally {
         self.registered += 1;
         if self.registered == self.workers {
             self.registered_at = Some(now);
+            self.requests = Measurement::new(now..Duration::MAX);
             self.notices.push(Notice::Registered);
         }
     }
@@ -117,7 +116,14 @@ impl Tally {
         }
     }
 
-    pub fn count_failure(&mut self, kind: FailureKind, step: &'static str, cause: String) {
+    pub fn count_failure(&mut self, kind: FailureKind, step: &'static str, cause: String, now: Duration) {
+        let failure = match kind {
+            FailureKind::Timeout => Failure::Timeout,
+            FailureKind::Rejected | FailureKind::OldToken => Failure::Response(CALL_FAILED, cause.clone()),
+            FailureKind::Unreachable | FailureKind::Interrupted => Failure::Connection(cause.clone()),
+        };
+        self.requests.fail(failure, now, now);
+
         let mut key = (kind, step, cause);
         if self.failures.len() >= CAUSES_MAX && !self.failures.contains_key(&key) {
             key.2 = "other causes".to_owned();
@@ -134,24 +140,26 @@ impl Tally {
         self.registered_at.is_some_and(|start| due >= start)
     }
 
-    pub fn record_renewal(&mut self, due: Duration, now: Duration) {
+    pub fn record_renewal(&mut self, due: Duration, now: Duration, has_succeeded: bool) {
         if self.is_measured(due) {
-            record(&mut self.renewals, due, now);
+            self.renewals.record(now.saturating_sub(due));
+            if has_succeeded { self.requests.succeed(due, now) } else { self.requests.wait(due, now, 1) }
         }
     }
 
     pub fn record_own_delay(&mut self, due: Duration, now: Duration) {
         if self.is_measured(due) {
-            record(&mut self.own_delay, due, now);
+            self.own_delay.record(now.saturating_sub(due));
         }
     }
 
     pub fn record_write(&mut self, planned: Duration, now: Duration) {
-        record(&mut self.writes, planned, now);
+        self.writes.record(now.saturating_sub(planned));
+        self.requests.succeed(planned, now);
     }
 
     pub fn record_event(&mut self, planned: Duration, now: Duration) {
-        record(&mut self.events, planned, now);
+        self.events.record(now.saturating_sub(planned));
     }
 }
 
@@ -177,5 +185,5 @@ fn an_outage_lasts_from_the_earliest_absence_until_the_last_return() {
 fn a_delay_of_hours_is_not_cut_off() {
     let mut tally = Tally::new(1);
     tally.record_event(Duration::ZERO, Duration::from_secs(7200));
-    assert!(tally.events.max() >= 7_200_000_000_000);
+    assert!(tally.events.max() >= Duration::from_secs(7200));
 }

@@ -9,10 +9,16 @@ use ringd_messages::v3::{Method, PutRequest, PutResponse};
 
 use super::client::{CallId, Client, Decoded, NEVER, Role};
 use super::context::Context;
+use crate::quota;
 use crate::schedule::Schedule;
 
-/// Further writes wait in the schedule. This keeps the requests below the flow-control window and the limit of streams of any server.
+/// Further writes wait in the schedule. Each step of the writer looks at all open writes.
 const OPEN_WRITES_MAX: usize = 64;
+
+/// The cost of a write for the quota, for a key below `root`.
+pub fn cost(root: &str) -> u64 {
+    quota::cost(root.len() + "watched/1000000".len() + "1000000000000".len())
+}
 
 #[derive(Default)]
 pub struct Writer {
@@ -32,8 +38,7 @@ pub fn planned_time(value: &[u8]) -> Option<Duration> {
 impl Writer {
     pub fn start(&mut self, rate: f64, context: &Context) {
         let keys = context.plan.keys.watched as u32;
-        let period = || Duration::from_secs_f64(f64::from(keys) / rate);
-        self.schedule = (rate > 0.0).then(|| Schedule::new(context.now, keys, period()));
+        self.schedule = (rate > 0.0).then(|| Schedule::with_rate(context.now, keys, rate));
         self.end = NEVER;
     }
 
@@ -50,10 +55,17 @@ impl Writer {
     }
 
     /// Begins no further writes, and returns the number of those that are due but haven't succeeded.
-    pub fn leave(&mut self) -> u64 {
+    pub fn leave(&mut self, context: &mut Context) -> u64 {
         self.is_leaving = true;
-        let waiting = self.schedule.take().map_or(0, |mut plan| std::iter::from_fn(|| plan.take_due(self.end)).count());
-        (self.open.len() + waiting) as u64
+        let (mut schedule, end) = (self.schedule.take(), self.end);
+        let waiting = std::iter::from_fn(|| schedule.as_mut()?.take_due(end)).map(|(_, planned)| planned);
+
+        let mut count = 0;
+        for planned in self.open.values().map(|(_, planned)| *planned).chain(waiting) {
+            context.tally.requests.wait(planned, context.now, 1);
+            count += 1;
+        }
+        count
     }
 }
 
@@ -69,6 +81,10 @@ impl Role for Writer {
             && let Some((key, planned)) =
                 self.schedule.as_mut().and_then(|plan| plan.take_due(context.now.min(self.end)))
         {
+            if let Err(refusal) = context.guard.reserve(cost(&context.plan.keys.root)) {
+                (context.refusal, self.schedule) = (Some(refusal), None);
+                break;
+            }
             self.open.insert(self.begun, (key as usize, planned));
             self.begun += 1;
         }
@@ -87,6 +103,7 @@ impl Role for Writer {
         let previous = PutResponse::decode(message)?.prev_kv;
         if let Some((key, planned)) = self.open.remove(&number) {
             context.note_version(key, previous.map_or(0, |pair| pair.version) + 1);
+            context.guard.settle(cost(&context.plan.keys.root));
             context.tally.record_write(planned, context.now);
         }
 

@@ -5,17 +5,20 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use mio::{Events, Poll};
+use mio::Events;
 use ringbench::grpc::{GrpcEvent, StreamMap};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::messages::*;
 use super::objects::{
     DIRECTORIES, Kind, NAMESPACE_PODS, Values, directory_prefix, namespace_prefix, push_key, written_at,
 };
 use super::results::{Group, Results};
-use crate::connection::{Connection, READ_BUFFER_BYTES};
-use crate::results::BenchError;
+use crate::connection::{Closed, Connection, READ_BUFFER_BYTES, Socket, take_error};
+use crate::error::BenchError;
+use crate::failure::Failure;
+use crate::poller::Poller;
+use crate::quota::{self, QuotaGuard};
+use crate::stream::ServerStream;
 use crate::target::Target;
 
 pub const APISERVERS: usize = 3;
@@ -25,8 +28,9 @@ const MAX_CALLS: usize = 8000;
 /// How much of each response is kept: enough for its header, and for the first watch event up to the write time that is
 /// stored in the event's value.
 const HEAD_BYTES: usize = 256;
-/// Bytes of new objects in one transaction of [`Apiservers::load`]. This is less than the initial HTTP/2 flow-control
-/// window of etcd's streams.
+/// More than the key of any object.
+const KEY_BYTES: usize = 60;
+/// Bytes of new objects in one transaction of [`Apiservers::load`].
 const LOAD_BYTES: usize = 48 << 10;
 /// Number of concurrent transactions of [`Apiservers::load`] on each connection.
 const LOAD_CALLS: usize = 16;
@@ -41,6 +45,8 @@ const EVENTS_PER_LEASE: u32 = 1000;
 /// How long the test waits for responses at its beginning and its end.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const ALWAYS: Range<Duration> = Duration::ZERO..Duration::MAX;
+
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -49,10 +55,8 @@ const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 // HTTP statuses with which the kube-apiserver would respond.
-const OK: u16 = 200;
 const CONFLICT: u16 = 409;
 const GONE: u16 = 410;
-const FAILED: u16 = 500;
 
 /// Special values in the field `Apiservers::objects`, which otherwise has modification revisions.
 const MISSING: u64 = 0;
@@ -85,8 +89,6 @@ impl List {
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
-    /// Counts the keys below `/registry/`.
-    Count,
     /// Creates objects in one transaction.
     Load {
         kind: Kind,
@@ -122,6 +124,15 @@ enum Request {
 }
 
 impl Request {
+    /// The cost for the quota.
+    fn cost(self) -> u64 {
+        match self {
+            Request::Load { kind, first, end } => u64::from(end - first) * cost_of(kind),
+            Request::Put { kind, .. } => cost_of(kind),
+            _ => 0,
+        }
+    }
+
     fn group(self) -> Group {
         match self {
             Request::Put { kind: Kind::Lease, .. } => Group::Leases,
@@ -130,9 +141,13 @@ impl Request {
             Request::Put { .. } | Request::Delete { .. } | Request::Get { .. } => Group::Pods,
             Request::Page(_) | Request::Stream(_) => Group::Lists,
             Request::BeginCompaction | Request::Compact { .. } => Group::Compactions,
-            Request::Count | Request::Load { .. } | Request::Revision { .. } | Request::Watch => Group::Reads,
+            Request::Load { .. } | Request::Revision { .. } | Request::Watch => Group::Reads,
         }
     }
+}
+
+pub fn cost_of(kind: Kind) -> u64 {
+    quota::cost(KEY_BYTES + kind.value_bytes())
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -152,15 +167,17 @@ struct Client {
     watch: Option<u32>,
 }
 
-pub struct Apiservers {
-    targets: Vec<Target>,
-    poll: Poll,
+pub struct Apiservers<'a> {
+    targets: &'a [Target],
+    guard: QuotaGuard,
+    /// The guard has refused a write. The next turn returns this error.
+    refusal: Option<BenchError>,
+    poller: Poller,
     sockets: Events,
     /// One connection for each kube-apiserver and each of the [`DIRECTORIES`], ordered by kube-apiserver.
     clients: Vec<Client>,
     /// Connections that may have more data than was read.
     readable: Vec<usize>,
-    started: Instant,
     /// The modification revision or state of each lease, node and pod.
     objects: [Vec<u64>; 3],
     /// Loading continues with these objects.
@@ -172,8 +189,8 @@ pub struct Apiservers {
     revision: u64,
     /// The version of [`COMPACTION_KEY`], and the revision up to which the next compaction removes the history.
     compaction: (u64, u64),
-    /// The number of objects that the server had at first.
-    existing_objects: u64,
+    /// The IDs of all leases that were granted.
+    pub leases: Vec<u64>,
     /// For each kube-apiserver, the ID of the etcd lease for new Kubernetes events, and the number of events that use
     /// the lease.
     event_leases: [(u64, u32); APISERVERS],
@@ -190,60 +207,78 @@ pub struct Apiservers {
     read_buffer: Vec<u8>,
 }
 
-impl Apiservers {
-    /// Connects to the servers. Refuses servers that already have objects.
-    pub fn connect(targets: Vec<Target>) -> Result<Self, BenchError> {
-        let poll = Poll::new().map_err(BenchError::Poll)?;
+fn target_of(targets: &[Target], client: usize) -> &Target {
+    &targets[client / DIRECTORIES.len() % targets.len()]
+}
+
+impl<'a> Apiservers<'a> {
+    pub fn connect(targets: &'a [Target], guard: QuotaGuard) -> Result<Self, BenchError> {
+        let poller = Poller::new()?;
         let mut clients = Vec::new();
         for index in 0..APISERVERS * DIRECTORIES.len() {
-            let target = &targets[index / DIRECTORIES.len() % targets.len()];
-            let mut connection = Connection::open(target.address, target.tls.as_ref(), poll.registry(), index, None)?;
-            connection.grpc.head_bytes = HEAD_BYTES;
+            let target = target_of(targets, index);
+            let stream = ServerStream::connect(target.address, target.grpc_tls.as_ref(), poller.registry(), index);
+            let socket = Socket::new(stream.map_err(|error| target.explain(&error.into()))?);
+            let connection = Connection { socket, grpc: target.grpc(HEAD_BYTES) };
             clients.push(Client { connection, calls: StreamMap::default(), waiting: VecDeque::new(), watch: None });
         }
 
-        let mut apiservers = Self {
+        Ok(Self {
             targets,
-            poll,
+            guard,
+            refusal: None,
+            poller,
             sockets: Events::with_capacity(1024),
             clients,
             readable: Vec::new(),
-            started: Instant::now(),
             objects: Default::default(),
             to_load: Default::default(),
             values: Values::new(),
             active_calls: 0,
             revision: 0,
             compaction: (0, 0),
-            existing_objects: 0,
+            leases: Vec::new(),
             event_leases: Default::default(),
             has_streams: true,
             measured_from: Duration::MAX,
             measured_until: Duration::MAX,
-            results: Results::new(),
+            results: Results::new(ALWAYS),
             key: Vec::new(),
             value: Vec::new(),
             message: Vec::new(),
             read_buffer: vec![0; READ_BUFFER_BYTES],
-        };
-
-        apiservers.call(0, Request::Count, Duration::ZERO);
-        match apiservers.finish_calls(RESPONSE_TIMEOUT)? {
-            0 if apiservers.existing_objects == 0 => Ok(apiservers),
-            0 => Err(BenchError::NotEmpty { objects: apiservers.existing_objects }),
-            _ => Err(BenchError::NothingCompleted { errors: "timeout".to_owned() }),
-        }
+        })
     }
 
     /// The time since the start.
     pub fn now(&self) -> Duration {
-        self.started.elapsed()
+        self.poller.now()
     }
 
     /// Resets the results, and sets the period of the measurement.
     pub fn measure(&mut self, time: Range<Duration>) {
         (self.measured_from, self.measured_until) = (time.start, time.end);
-        self.results = Results::new();
+        self.results = Results::new(time);
+    }
+
+    /// Ends the measurement now. The calls that have begun still count.
+    pub fn stop(&mut self) {
+        self.measured_until = self.measured_until.min(self.now());
+        self.results.total.stop(self.measured_until);
+    }
+
+    /// Counts the open calls as failures, and returns the results.
+    pub fn take_results(&mut self, failure: &Failure) -> Results {
+        let (now, mut results) = (self.now(), std::mem::replace(&mut self.results, Results::new(ALWAYS)));
+        let open = self.clients.iter().flat_map(|client| client.calls.values().chain(&client.waiting));
+        for call in open.filter(|call| !matches!(call.request, Request::Watch)) {
+            results.count(call.request.group(), Err(failure.clone()), call.planned_at, now);
+        }
+        results
+    }
+
+    pub fn has_compacted(&self) -> bool {
+        self.compaction.0 > 0
     }
 
     pub fn objects(&self, kind: Kind) -> u32 {
@@ -251,8 +286,13 @@ impl Apiservers {
     }
 
     /// Creates objects until there are this many leases, nodes and pods. `progress` receives the fraction of the
-    /// missing objects that has been sent.
-    pub fn load(&mut self, counts: [u32; 3], mut progress: impl FnMut(f64)) -> Result<(), BenchError> {
+    /// missing objects that has been sent, and can end the work with an error.
+    pub fn load(
+        &mut self,
+        counts: [u32; 3],
+        mut progress: impl FnMut(f64) -> Result<(), BenchError>,
+    ) -> Result<(), BenchError> {
+        self.results = Results::new(ALWAYS);
         let mut missing = 0;
         for (kind, count) in counts.into_iter().enumerate() {
             let existing = self.objects[kind].len() as u32;
@@ -269,17 +309,18 @@ impl Apiservers {
         while self.active_calls > 0 {
             let before = self.active_calls;
             let waiting: usize = self.to_load.iter().map(ExactSizeIterator::len).sum();
-            progress(1.0 - waiting as f64 / missing.max(1) as f64);
+            progress(1.0 - waiting as f64 / missing.max(1) as f64)?;
             let revision = self.revision;
             self.turn(self.now() + Duration::from_millis(50))?;
             if self.revision != revision || self.active_calls != before {
                 last_response = Instant::now();
             } else if last_response.elapsed() > RESPONSE_TIMEOUT {
-                return Err(BenchError::FillFailed { errors: "timeout".to_owned() });
+                return Err(BenchError::RequestsFailed { action: "create the objects", errors: "timeout".to_owned() });
             }
         }
-        let errors = std::mem::replace(&mut self.results, Results::new()).total.errors;
-        if errors.total() == 0 { Ok(()) } else { Err(BenchError::FillFailed { errors: errors.summary() }) }
+
+        self.refusal.take().map_or(Ok(()), Err)?;
+        self.results.total.failures.check("create the objects")
     }
 
     fn load_next(&mut self, apiserver: usize, kind: Kind) {
@@ -307,7 +348,7 @@ impl Apiservers {
         }
         match self.finish_calls(RESPONSE_TIMEOUT)? {
             0 => Ok(()),
-            _ => Err(BenchError::NothingCompleted { errors: "timeout".to_owned() }),
+            _ => Err(BenchError::RequestsFailed { action: "start the watches", errors: "timeout".to_owned() }),
         }
     }
 
@@ -329,10 +370,10 @@ impl Apiservers {
     /// Marks the object as being written and returns its previous state, if `is_wanted` accepts that state. If the
     /// object's last write has no response yet, returns `None` and counts the skipped write as a timeout.
     fn take(&mut self, kind: Kind, number: u32, is_wanted: impl Fn(u64) -> bool, planned_at: Duration) -> Option<u64> {
-        let state = &mut self.objects[kind.index()][number as usize];
+        let (now, state) = (self.now(), &mut self.objects[kind.index()][number as usize]);
         if *state == BEING_WRITTEN {
             if planned_at >= self.measured_from {
-                self.results.count_timeouts(1);
+                self.results.count_skipped(planned_at, now);
             }
             return None;
         }
@@ -414,6 +455,10 @@ impl Apiservers {
 
     /// Starts a call, or queues it if the connection has too many.
     fn call(&mut self, client: usize, request: Request, planned_at: Duration) {
+        if let Err(refusal) = self.guard.reserve(request.cost()) {
+            return self.refusal = Some(refusal);
+        }
+
         self.active_calls += 1;
         let call = Call { request, planned_at, has_conflict: false };
         if self.clients[client].calls.len() < MAX_CALLS {
@@ -426,7 +471,7 @@ impl Apiservers {
     fn send(&mut self, index: usize, call: Call) {
         self.message.clear();
         let path = self.encode(index, call);
-        let authority = &self.targets[index / DIRECTORIES.len() % self.targets.len()].authority;
+        let authority = &target_of(self.targets, index).authority;
         let client = &mut self.clients[index];
         let stream = client.connection.grpc.start_call(path, authority);
         let is_watch = matches!(call.request, Request::Watch);
@@ -441,10 +486,6 @@ impl Apiservers {
         key.clear();
 
         match call.request {
-            Request::Count => {
-                push_count(message, b"/registry/");
-                return RANGE;
-            }
             Request::Load { kind, first, end } => {
                 for number in first..end {
                     key.clear();
@@ -516,26 +557,17 @@ impl Apiservers {
 
     /// Sends all requests, and handles responses. Waits for sockets until `end` at the latest.
     pub fn turn(&mut self, end: Duration) -> Result<(), BenchError> {
-        for index in 0..self.clients.len() {
-            self.flush(index)?;
-        }
-
-        if self.readable.is_empty() {
-            // mio would round the time up to whole milliseconds.
-            let timeout = Timespec::try_from(end.saturating_sub(self.now())).ok();
-            poll(&mut [PollFd::new(self.poll.registry(), PollFlags::IN)], timeout.as_ref()).ok();
-        }
-        match self.poll.poll(&mut self.sockets, Some(Duration::ZERO)) {
-            Err(e) if e.kind() != std::io::ErrorKind::Interrupted => return Err(BenchError::Poll(e)),
-            _ => {}
+        self.refusal.take().map_or(Ok(()), Err)?;
+        for (index, client) in self.clients.iter_mut().enumerate() {
+            client.connection.flush().map_err(|closed| target_of(self.targets, index).explain(&closed))?;
         }
 
         let mut readable = std::mem::take(&mut self.readable);
-        for event in &self.sockets {
+        let end = if readable.is_empty() { end } else { Duration::ZERO };
+        for event in self.poller.wait(&mut self.sockets, end)? {
             let index = event.token().0;
-            if self.clients[index].connection.handle_event().is_err() {
-                return Err(self.connection_closed(index));
-            }
+            let handled = self.clients[index].connection.socket.handle_event(event);
+            handled.map_err(|closed| target_of(self.targets, index).explain(&closed))?;
             if !readable.contains(&index) {
                 readable.push(index);
             }
@@ -544,7 +576,7 @@ impl Apiservers {
         let mut events = Vec::new();
         for index in readable {
             let received = self.clients[index].connection.receive(&mut self.read_buffer, &mut events);
-            if received.map_err(|_| self.connection_closed(index))? {
+            if received.map_err(|closed| target_of(self.targets, index).explain(&closed))? {
                 self.readable.push(index);
             }
             let now = self.now();
@@ -556,15 +588,6 @@ impl Apiservers {
             }
         }
         Ok(())
-    }
-
-    fn flush(&mut self, index: usize) -> Result<(), BenchError> {
-        self.clients[index].connection.flush().map_err(|_| self.connection_closed(index))
-    }
-
-    fn connection_closed(&self, index: usize) -> BenchError {
-        let target = &self.targets[index / DIRECTORIES.len() % self.targets.len()];
-        BenchError::ConnectionsClosed { address: target.address, errors: self.results.total.errors.summary() }
     }
 
     fn handle_message(&mut self, index: usize, stream: u32, head: &[u8], now: Duration) {
@@ -582,14 +605,15 @@ impl Apiservers {
                 }
                 let written_at = bytes_at(head, &[11, 2, 5]).and_then(written_at).map(Duration::from_nanos);
                 if let Some(written_at) = written_at.filter(|at| *at >= self.measured_from) {
-                    self.results.count_event(now.saturating_sub(written_at));
+                    self.results.watch_delay.record(now.saturating_sub(written_at));
                 }
                 // The server has canceled the watch, as it does if a compaction removes events that the watch hasn't
                 // received.
                 if number_at(head, &[4]) != 0 {
                     client.calls.remove(&stream);
                     client.watch = None;
-                    self.results.total.errors.add_status(GONE);
+                    let failure = Failure::Response(GONE, "the server has cancelled a watch".to_owned());
+                    self.results.total.fail(failure, now, now);
                     self.call(index, Request::Revision { starts_watch: true }, now);
                 }
             }
@@ -611,9 +635,12 @@ impl Apiservers {
                 }
             }
             Request::Page(list) if list.revision == 0 => call.request = Request::Page(List { revision, ..list }),
-            Request::Grant => self.event_leases[index / DIRECTORIES.len()].0 = number_at(head, &[2]),
+            Request::Grant => {
+                let lease = number_at(head, &[2]);
+                self.event_leases[index / DIRECTORIES.len()].0 = lease;
+                self.leases.push(lease);
+            }
             Request::BeginCompaction => self.compaction.0 += 1,
-            Request::Count => self.existing_objects = number_at(head, &[4]),
             _ => {}
         }
     }
@@ -621,10 +648,13 @@ impl Apiservers {
     fn handle_end(&mut self, index: usize, stream: u32, succeeded: bool, now: Duration) -> Result<(), BenchError> {
         let client = &mut self.clients[index];
         let Some(Call { request, planned_at, has_conflict }) = client.calls.remove(&stream) else { return Ok(()) };
+        let error = take_error(&mut client.connection.grpc, stream);
         if matches!(request, Request::Watch) {
-            return Err(self.connection_closed(index));
+            let closed = Closed::WatchEnded(Failure::of_call(error).to_string());
+            return Err(target_of(self.targets, index).explain(&closed));
         }
 
+        self.guard.settle(request.cost());
         self.active_calls -= 1;
         if let Some(call) = client.waiting.pop_front() {
             self.send(index, call);
@@ -638,14 +668,12 @@ impl Apiservers {
             return Ok(());
         }
         if planned_at >= self.measured_from || matches!(request, Request::Load { .. }) {
-            let status = if !succeeded {
-                FAILED
-            } else if has_conflict {
-                CONFLICT
-            } else {
-                OK
+            let result = match (succeeded, has_conflict) {
+                (false, _) => Err(Failure::of_call(error)),
+                (true, true) => Err(Failure::Response(CONFLICT, "an object had another revision".to_owned())),
+                (true, false) => Ok(()),
             };
-            self.results.count(request.group(), status, now.saturating_sub(planned_at));
+            self.results.count(request.group(), result, planned_at, now);
         }
 
         match request {

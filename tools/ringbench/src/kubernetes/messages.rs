@@ -87,12 +87,6 @@ pub fn push_get(out: &mut Vec<u8>, key: &[u8]) {
     push_number(out, 3, 1);
 }
 
-pub fn push_count(out: &mut Vec<u8>, prefix: &[u8]) {
-    push_message(out, 1, prefix);
-    push_message(out, 2, &end_of(prefix));
-    push_number(out, 9, 1);
-}
-
 /// Appends the request for a watch with previous values and progress notifications.
 pub fn push_watch(out: &mut Vec<u8>, prefix: &[u8], revision: u64) {
     push_nested(out, 1, 2 * prefix.len() + 12, |out| {

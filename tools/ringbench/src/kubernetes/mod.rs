@@ -4,22 +4,28 @@
 //! Requests begin at planned times. If the server stalls, the latency of all requests that it delays includes the wait.
 
 mod apiservers;
+mod keys;
 mod messages;
 mod objects;
 mod results;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringd_input::terminal;
 
 use crate::cli::{KubernetesOptions, MAX_NODES};
-use crate::output;
-use crate::process;
+use crate::direct::Direct;
+use crate::error::BenchError;
+use crate::failure::Failure;
+use crate::format::{Outcome, millis};
+use crate::interrupt::{Interrupt, LAST_WAIT};
+use crate::process::{self, CpuTimes};
 use crate::progress::Progress;
-use crate::results::BenchError;
-use crate::schedule::{Schedule, TICK};
+use crate::quota::QuotaGuard;
+use crate::schedule::{self, Schedule};
 use crate::target::Target;
-use apiservers::{APISERVERS, Apiservers};
+use crate::{output, target};
+use apiservers::{APISERVERS, Apiservers, cost_of};
 use objects::{Kind, NAMESPACE_PODS};
 use results::{Report, Results};
 
@@ -72,27 +78,46 @@ enum Task {
 
 struct Cluster<'a> {
     options: &'a KubernetesOptions,
-    apiservers: Apiservers,
+    interrupt: &'a Interrupt,
+    apiservers: Apiservers<'a>,
     compaction: Schedule,
+    /// The last measurement.
+    report: Option<Report>,
 }
 
-pub fn run(options: &KubernetesOptions) -> Result<(), BenchError> {
-    let targets = options.target.iter().map(|url| Target::resolve(url, &options.tls)).collect::<Result<_, _>>()?;
-    let apiservers = Apiservers::connect(targets)?;
+pub fn run(options: &KubernetesOptions, interrupt: &Interrupt) -> Result<(), BenchError> {
+    process::check_exists(options.server_pid)?;
+    let targets = Target::resolve_all(&options.target, &options.tls)?;
+    targets[1..].iter().try_for_each(|target| Direct::open(target, None).map(drop))?;
+    let may_compact = keys::check(&targets[0])?;
+    if !may_compact {
+        terminal::report(
+            "ringbench: the server has other keys, so the test doesn't compact. Use a new server for a complete test",
+        );
+    }
+
+    let guard = QuotaGuard::start(&targets, options.ignore_quota, cost_of(Kind::Lease));
+    let apiservers = Apiservers::connect(&targets, guard)?;
+    interrupt.catch()?;
+
     // The first compaction begins after one interval.
-    let compaction = Schedule::new(apiservers.now() + options.compaction_interval, 1, options.compaction_interval);
-    let mut cluster = Cluster { options, apiservers, compaction };
+    let interval = options.compaction_interval;
+    let compaction = Schedule::new(apiservers.now() + interval, may_compact.into(), interval);
+    let mut cluster = Cluster { options, interrupt, apiservers, compaction, report: None };
     let nodes = options.nodes as u32;
-    let report = if options.find { cluster.find(nodes)? } else { cluster.measure(nodes, options.duration, false)? };
-    if options.json {
-        output::print(&format!("{}\n", report.json()));
-    } else {
-        output::print(&report.text());
+    let ended =
+        if options.find { cluster.find(nodes) } else { cluster.measure(nodes, options.duration, false).map(drop) };
+    let measured = cluster.print(ended);
+    if !options.clean_up {
+        return measured;
     }
-    if report.results.total.completed == 0 {
-        return Err(BenchError::NothingCompleted { errors: report.results.total.errors.summary() });
-    }
-    Ok(())
+
+    // A write that is under way could otherwise follow the deletion.
+    let mut apiservers = cluster.apiservers;
+    apiservers.finish_calls(LAST_WAIT).ok();
+    let remove = |target| keys::remove(target, &apiservers.leases, apiservers.has_compacted());
+    let cleaned = targets[1..].iter().fold(remove(&targets[0]), |removed, target| removed.or_else(|_| remove(target)));
+    BenchError::with_clean_up(measured, cleaned)
 }
 
 /// Searches for the largest supported number up to `max`: starts at `first`, doubles the number until it isn't
@@ -120,31 +145,61 @@ fn largest(
 }
 
 impl Cluster<'_> {
+    /// Prints the last measurement, if any.
+    fn print(&self, ended: Result<(), BenchError>) -> Result<(), BenchError> {
+        let Some(report) = &self.report else { return ended };
+        let (measurement, is_interrupted) = (&report.results.total, self.interrupt.has_happened());
+        let problem = match ended {
+            Ok(()) => measurement.problem(),
+            Err(BenchError::Interrupted) if !self.options.find => measurement.problem(),
+            Err(error) => Some(error.to_string()),
+        };
+
+        let (label, problems) = (self.options.label.as_deref(), problem.into_iter().collect());
+        let outcome = Outcome { label, measurement, is_interrupted, problems };
+        output::print(&if self.options.json { report.json(&outcome) } else { report.text(&outcome) });
+        BenchError::check(outcome.problems)
+    }
+
     /// Finds the largest supported number of nodes, and confirms it with a measurement of the full duration.
-    fn find(&mut self, first: u32) -> Result<Report, BenchError> {
+    fn find(&mut self, first: u32) -> Result<(), BenchError> {
         let attempt = ATTEMPT.min(self.options.duration);
         let mut nodes = largest(first, MAX_NODES as u32, |nodes| {
             // Other programs on the machine may have disturbed the first attempt.
-            Ok(self.measure_and_log(nodes, attempt)?.results.is_supported()
-                || self.measure_and_log(nodes, attempt)?.results.is_supported())
+            Ok(self.is_supported(nodes, attempt)? || self.is_supported(nodes, attempt)?)
         })?;
         while nodes > 0 {
-            let report = self.measure_and_log(nodes, self.options.duration)?;
-            if report.results.is_supported() {
-                return Ok(report);
+            if self.is_supported(nodes, self.options.duration)? {
+                return Ok(());
             }
             nodes -= nodes.div_ceil(PRECISION);
         }
         Err(BenchError::NoNodes)
     }
 
-    fn measure_and_log(&mut self, nodes: u32, duration: Duration) -> Result<Report, BenchError> {
-        let report = self.measure(nodes, duration, true)?;
-        let Results { total, watch_delay, .. } = &report.results;
-        let [requests, events] = [&total.latency, watch_delay].map(|times| times.value_at_quantile(0.99) as f64 / 1e6);
-        let errors = total.errors.summary();
+    fn is_supported(&mut self, nodes: u32, duration: Duration) -> Result<bool, BenchError> {
+        let results = self.measure(nodes, duration, true)?;
+        let [requests, events] =
+            [&results.total.latency, &results.watch_delay].map(|times| millis(times.quantile(0.99)));
+        let (errors, is_supported) = (results.total.failures.summary(), results.is_supported());
         terminal::report(&format!("{nodes} nodes: p99 {requests:.1} ms, watch delay {events:.1} ms, errors: {errors}"));
-        Ok(report)
+
+        if self.finish_calls(RECOVERY_LIMIT)? > 0 {
+            return Err(BenchError::RequestsFailed { action: "go on, because the server hangs", errors });
+        }
+        Ok(is_supported)
+    }
+
+    /// Like [`Apiservers::finish_calls`], but waits only briefly after Ctrl-C.
+    fn finish_calls(&mut self, limit: Duration) -> Result<usize, BenchError> {
+        let end = self.apiservers.now() + limit;
+        loop {
+            let is_last = self.interrupt.has_happened() || self.apiservers.now() + LAST_WAIT >= end;
+            match self.apiservers.finish_calls(LAST_WAIT)? {
+                open if open == 0 || is_last => return Ok(open),
+                _ => {}
+            }
+        }
     }
 
     fn tasks(&self, nodes: u32, pods: u32, start: Duration) -> Vec<(Task, Schedule)> {
@@ -194,44 +249,62 @@ impl Cluster<'_> {
 
     /// Creates missing objects, and measures the load of this many nodes. If `is_attempt`, the measurement ends as soon
     /// as more than 1 % of all planned requests were slow, because the p99 then exceeds [`results::MAX_P99`].
-    fn measure(&mut self, nodes: u32, duration: Duration, is_attempt: bool) -> Result<Report, BenchError> {
-        let options = self.options;
+    fn measure(&mut self, nodes: u32, duration: Duration, is_attempt: bool) -> Result<&Results, BenchError> {
+        let (options, interrupt) = (self.options, self.interrupt);
         let pods = nodes * options.pods_per_node as u32;
-        let counts = [nodes, nodes, pods];
 
-        let mut progress = Progress::new("fill", std::time::Instant::now());
-        self.apiservers.load(counts, |part| {
-            progress.update(std::time::Instant::now(), part, || format!("{nodes} nodes"));
+        let mut progress = Progress::new("fill", Instant::now());
+        self.apiservers.load([nodes, nodes, pods], |part| {
+            progress.update(Instant::now(), part, || format!("{nodes} nodes"));
+            interrupt.check()
         })?;
         // The snapshots of the new objects would otherwise decide the p99 of a short measurement.
-        options.server_pid.inspect(|pid| process::wait_until_idle(*pid));
+        options.server_pid.inspect(|pid| process::wait_until_idle(*pid, interrupt));
         self.apiservers.watch()?;
         drop(progress);
 
-        let start = self.apiservers.now();
+        let mut cpu_before = None;
+        let ended = self.send_requests([nodes, nodes, pods], duration, is_attempt, &mut cpu_before);
+        let cpu = cpu_before.map_or_else(CpuTimes::default, |before| CpuTimes::read(options.server_pid).since(before));
+        self.apiservers.stop();
 
+        let ended = match ended {
+            Err(BenchError::Unusable { .. }) => ended,
+            _ => self.finish_calls(LEASE_INTERVAL).and(ended),
+        };
+        let results = self.apiservers.take_results(&match &ended {
+            Err(BenchError::Unusable { problem, .. }) => Failure::Connection(problem.clone()),
+            _ => Failure::Timeout,
+        });
+
+        let report = self.report.insert(Report { target: target::list(&options.target), nodes, pods, results, cpu });
+        ended.map(|()| &report.results)
+    }
+
+    /// Runs the warm-up and the measurement. `counts` has the numbers of leases, nodes and pods.
+    fn send_requests(
+        &mut self,
+        counts: [u32; 3],
+        duration: Duration,
+        is_attempt: bool,
+        cpu_before: &mut Option<CpuTimes>,
+    ) -> Result<(), BenchError> {
+        let (options, start) = (self.options, self.apiservers.now());
         let (measured_from, end) = (start + options.warmup, start + options.warmup + duration);
-        let mut tasks = self.tasks(nodes, pods, start);
+        let mut tasks = self.tasks(counts[1], counts[2], start);
         let requests: f64 = tasks.iter().map(|(_, schedule)| schedule.per_second() * duration.as_secs_f64()).sum();
         let mut restart_at = options.restart_apiserver.then_some(measured_from + duration / 2);
-        let mut progress = Progress::new("test", std::time::Instant::now());
-
-        let server_cpu = || options.server_pid.map(|pid| process::cpu_time(pid).ok_or(pid)).transpose();
-        let server_cpu = || server_cpu().map_err(|pid| BenchError::NoSuchProcess { pid });
-        let own_cpu = || process::cpu_time(std::process::id()).unwrap_or_default();
-        let (mut server_cpu_before, mut own_cpu_before) = (server_cpu()?, own_cpu());
-
+        let mut progress = Progress::new("test", Instant::now());
         self.apiservers.measure(measured_from..end);
-        let mut is_measuring = false;
 
         loop {
             let now = self.apiservers.now();
             if now >= end || (is_attempt && self.apiservers.results.slow as f64 > requests / 100.0) {
-                break;
+                return Ok(());
             }
-            if !is_measuring && now >= measured_from {
-                is_measuring = true;
-                (server_cpu_before, own_cpu_before) = (server_cpu()?, own_cpu());
+            self.interrupt.check()?;
+            if cpu_before.is_none() && now >= measured_from {
+                *cpu_before = Some(CpuTimes::read(options.server_pid));
             }
 
             for (task, schedule) in &mut tasks {
@@ -247,31 +320,11 @@ impl Cluster<'_> {
                 self.apiservers.list_all(0, counts, planned_at);
             }
 
-            progress.update(
-                std::time::Instant::now(),
-                (now - start).as_secs_f64() / (end - start).as_secs_f64(),
-                || format!("{} requests", self.apiservers.results.total.completed),
-            );
-            self.apiservers.turn(now + TICK)?;
+            progress.update(Instant::now(), (now - start).as_secs_f64() / (end - start).as_secs_f64(), || {
+                format!("{} requests", self.apiservers.results.total.completed)
+            });
+            self.apiservers.turn(schedule::next_tick(now))?;
         }
-
-        let elapsed = self.apiservers.now().saturating_sub(measured_from);
-        let (server_cpu, own_cpu) = (server_cpu()?, own_cpu());
-
-        let outstanding = self.apiservers.finish_calls(LEASE_INTERVAL)?;
-        self.apiservers.results.count_timeouts(outstanding as u64);
-        let mut results = std::mem::replace(&mut self.apiservers.results, Results::new());
-        if is_attempt && self.apiservers.finish_calls(RECOVERY_LIMIT)? > 0 {
-            return Err(BenchError::NothingCompleted { errors: results.total.errors.summary() });
-        }
-
-        results.total.elapsed = elapsed;
-        results.total.server_cpu =
-            server_cpu.zip(server_cpu_before).map(|(after, before)| after.saturating_sub(before));
-        results.own_cpu = own_cpu.saturating_sub(own_cpu_before);
-
-        let targets: Vec<String> = options.target.iter().map(ToString::to_string).collect();
-        Ok(Report { target: targets.join(","), nodes, pods, results })
     }
 }
 

@@ -63,6 +63,13 @@ pub const DIRECTORIES: [&str; 56] = [
     "volumeattachments",
     "volumeattributesclasses",
 ];
+/// For each [`Kind`], the part of its keys before the first number.
+pub const KEY_PREFIXES: [&str; 4] = [
+    "/registry/leases/kube-node-lease/node-",
+    "/registry/minions/node-",
+    "/registry/pods/team-",
+    "/registry/events/team-",
+];
 pub const NAMESPACE_PODS: u32 = 1000;
 /// Kubernetes stores objects of its own kinds with this prefix.
 const VALUE_PREFIX: &[u8] = b"k8s\0";
@@ -104,12 +111,11 @@ pub fn namespace_prefix(namespace: u32) -> Vec<u8> {
 
 /// Appends the key of an object. Keys have the order of their numbers. `created_at` distinguishes the events of a pod.
 pub fn push_key(out: &mut Vec<u8>, kind: Kind, number: u32, created_at: u64) {
-    let namespace = number / NAMESPACE_PODS;
+    let (prefix, namespace) = (KEY_PREFIXES[kind.index()], number / NAMESPACE_PODS);
     match kind {
-        Kind::Lease => write!(out, "/registry/leases/kube-node-lease/node-{number:07}"),
-        Kind::Node => write!(out, "/registry/minions/node-{number:07}"),
-        Kind::Pod => write!(out, "/registry/pods/team-{namespace:06}/web-{number:09}"),
-        Kind::Event => write!(out, "/registry/events/team-{namespace:06}/web-{number:09}.{created_at:016x}"),
+        Kind::Lease | Kind::Node => write!(out, "{prefix}{number:07}"),
+        Kind::Pod => write!(out, "{prefix}{namespace:06}/web-{number:09}"),
+        Kind::Event => write!(out, "{prefix}{namespace:06}/web-{number:09}.{created_at:016x}"),
     }
     .expect("writing to a Vec cannot fail");
 }

@@ -2,60 +2,47 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
+use super::requests::{KEY_DIGITS, Verb, write_digits};
 use crate::rng::Rng;
 
-/// Number of digits in a key name. `--key-space` allows at most 10^8 keys.
-const KEY_DIGITS: usize = 8;
 /// Maximum number of response headers. etcd and ringd send about ten.
 const MAX_HEADERS: usize = 48;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum V2Operation {
-    Put,
-    Get,
-}
-
-impl V2Operation {
-    pub fn name(self) -> &'static str {
-        match self {
-            V2Operation::Put => "put",
-            V2Operation::Get => "get",
-        }
-    }
-}
+/// An error page of a proxy can be long.
+const WORDS_CHARS_MAX: usize = 200;
 
 /// The common properties of a run's requests.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestOptions<'a> {
-    pub operation: V2Operation,
+    pub verb: Verb,
     /// Value of the `Host` header.
     pub host: &'a str,
     /// `NAME:PASSWORD`, sent with HTTP basic authentication.
     pub user: Option<&'a str>,
     /// The directory of the keys.
     pub prefix: &'a str,
-    /// Number of different keys.
-    pub key_space: usize,
     /// Bytes of the value. The value's letters depend on `seed`.
     pub value_size: usize,
     pub seed: u64,
 }
 
-/// An encoded request. Key names have a fixed width, so that a request for another key only needs other digits.
+/// An encoded request.
 #[derive(Clone, Debug)]
 pub struct RequestTemplate {
     bytes: Vec<u8>,
     /// Position of the key's digits in `bytes`.
     digits_at: usize,
-    key_space: usize,
 }
 
 impl RequestTemplate {
     pub fn new(options: &RequestOptions<'_>) -> RequestTemplate {
-        let RequestOptions { operation, host, user, prefix, key_space, value_size, seed } = *options;
-        assert!((1..=10usize.pow(KEY_DIGITS as u32)).contains(&key_space), "the command line limits the key space");
-        let method = if operation == V2Operation::Put { "PUT" } else { "GET" };
+        let RequestOptions { verb, host, user, prefix, value_size, seed } = *options;
+        let method = match verb {
+            Verb::Put => "PUT",
+            Verb::Delete => "DELETE",
+            _ => "GET",
+        };
         let mut bytes = format!("{method} /v2/keys{prefix}/k").into_bytes();
         let digits_at = bytes.len();
         bytes.resize(digits_at + KEY_DIGITS, b'0');
@@ -63,7 +50,7 @@ impl RequestTemplate {
         if let Some(user) = user {
             bytes.extend_from_slice(format!("Authorization: Basic {}\r\n", STANDARD.encode(user)).as_bytes());
         }
-        if operation == V2Operation::Put {
+        if verb == Verb::Put {
             let value = String::from_utf8(Rng::new(seed).letters(value_size)).expect("letters are UTF-8");
             let body = format!("value={value}");
             let form = "Content-Type: application/x-www-form-urlencoded";
@@ -71,20 +58,12 @@ impl RequestTemplate {
         } else {
             bytes.extend_from_slice(b"\r\n");
         }
-        RequestTemplate { bytes, digits_at, key_space }
-    }
-
-    pub fn key_space(&self) -> usize {
-        self.key_space
+        RequestTemplate { bytes, digits_at }
     }
 
     /// Returns the request for the key with this number.
     pub fn request(&mut self, key: usize) -> &[u8] {
-        let mut rest = key;
-        for digit in self.bytes[self.digits_at..self.digits_at + KEY_DIGITS].iter_mut().rev() {
-            *digit = b'0' + (rest % 10) as u8;
-            rest /= 10;
-        }
+        write_digits(&mut self.bytes[self.digits_at..], key);
         &self.bytes
     }
 }
@@ -92,6 +71,7 @@ impl RequestTemplate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompleteResponse {
     pub status: u16,
+    pub body_at: usize,
     /// Bytes of the head and the body.
     pub length: usize,
     /// Whether the server closes the connection after this response.
@@ -148,10 +128,29 @@ pub fn scan_response(bytes: &[u8]) -> ResponseScan {
     };
     match body_length.and_then(|body_length| head_length.checked_add(body_length)) {
         Some(length) if length <= bytes.len() => {
-            ResponseScan::Complete(CompleteResponse { status, length, closes_connection })
+            ResponseScan::Complete(CompleteResponse { status, body_at: head_length, length, closes_connection })
         }
         _ => ResponseScan::Incomplete,
     }
+}
+
+/// The words of the server in the body of an error response. They leave out the key and the index, so that equal errors are equal.
+pub fn error_words(status: u16, body: &[u8]) -> String {
+    // In a chunked body, the size of the chunk precedes the object.
+    let object = body.iter().position(|byte| *byte == b'{').map_or(&[][..], |at| &body[at..]);
+    let error = serde_json::Deserializer::from_slice(object)
+        .into_iter::<Value>()
+        .next()
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let cause = error["cause"].as_str().filter(|cause| !cause.is_empty() && !cause.starts_with('/'));
+
+    let words = match (error["message"].as_str(), cause) {
+        (Some(message), Some(cause)) => format!("{message}: {cause}"),
+        (Some(message), None) => message.to_owned(),
+        (None, _) => String::from_utf8_lossy(body).split_whitespace().collect::<Vec<_>>().join(" "),
+    };
+    if words.is_empty() { format!("status {status}") } else { words.chars().take(WORDS_CHARS_MAX).collect() }
 }
 
 /// Returns the encoded length of a chunked body with its trailer, or `None` if the body is incomplete.
@@ -187,15 +186,8 @@ fn chunked_body_length(bytes: &[u8]) -> Result<Option<usize>, ()> {
 mod tests {
     use super::*;
 
-    const GET: RequestOptions<'_> = RequestOptions {
-        operation: V2Operation::Get,
-        host: "h:1",
-        user: None,
-        prefix: "/p",
-        key_space: 100,
-        value_size: 5,
-        seed: 1,
-    };
+    const GET: RequestOptions<'_> =
+        RequestOptions { verb: Verb::Get, host: "h:1", user: None, prefix: "/p", value_size: 5, seed: 1 };
 
     #[test]
     fn requests_carry_credentials() {
@@ -213,7 +205,7 @@ mod tests {
 
     #[test]
     fn put_requests_carry_a_value_of_the_requested_size() {
-        let mut put = RequestTemplate::new(&RequestOptions { operation: V2Operation::Put, ..GET });
+        let mut put = RequestTemplate::new(&RequestOptions { verb: Verb::Put, ..GET });
         let text = String::from_utf8(put.request(0).to_vec()).expect("ASCII");
         let (head, body) = text.split_once("\r\n\r\n").expect("head and body");
         assert!(head.contains("Content-Length: 11"));
@@ -249,6 +241,21 @@ mod tests {
         let response = complete(b"HTTP/1.1 503 X\r\nConnection: Close\r\nContent-Length: 0\r\n\r\n");
         assert_eq!(response.map(|r| (r.status, r.closes_connection)), Some((503, true)));
         assert_eq!(complete(b"HTTP/1.1 204 X\r\n\r\n").map(|r| r.status), Some(204));
+    }
+
+    #[test]
+    fn errors_have_the_words_of_the_server() {
+        for (body, words) in [
+            (r#"{"errorCode":100,"message":"Key not found","cause":"/p/k00000001","index":7}"#, "Key not found"),
+            (
+                r#"{"errorCode":300,"message":"Raft Internal Error","cause":"no leader"}"#,
+                "Raft Internal Error: no leader",
+            ),
+            ("Bad\r\nGateway {\n", "Bad Gateway {"),
+            ("", "status 500"),
+        ] {
+            assert_eq!(error_words(500, body.as_bytes()), words);
+        }
     }
 
     #[test]
