@@ -68,7 +68,8 @@ pub enum Command {
     ///
     /// The output ends with a forecast for a single member, as `ringbench put` would measure it with 1 client, and with
     /// 256 clients and values of 1 KiB. A verdict says whether the disk is good enough for ringd and for etcd: 99 % of
-    /// their syncs must take less than 10 ms, and the disk must write 20 MB/s.
+    /// their syncs must take less than 10 ms, the disk must write 20 MB/s, no stall may last for 0.5 s, and all stalls
+    /// may take 5 % of the time.
     Wal(WalBenchOptions),
     /// Print the manual page in roff format
     Man,
@@ -84,9 +85,35 @@ pub struct WalBenchOptions {
     /// Limit the table to the way in which ringd writes (O_DIRECT and fdatasync in a zero-filled file), and to 30 samples
     #[arg(long)]
     pub quick: bool,
+    /// Duration of the full load that precedes the other measurements, in seconds or with a unit: 30s, 45m; a long one
+    /// finds rare stalls, and shows when burst credits end [default: 50ms for each sample]
+    #[arg(long, value_parser = interval)]
+    pub duration: Option<Duration>,
+    /// Exit with status 3 if the disk is not good enough for this program
+    #[arg(long, value_name = "PROGRAM")]
+    pub require: Option<Program>,
+    /// Name of this run in `ringbench report`; runs with the same label are rounds of one measurement
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
     /// Print the results as one JSON object instead of text
     #[arg(long)]
     pub json: bool,
+}
+
+/// A program for which a disk is judged.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Program {
+    Ringd,
+    Etcd,
+}
+
+impl Program {
+    pub fn name(self) -> &'static str {
+        match self {
+            Program::Ringd => "ringd",
+            Program::Etcd => "etcd",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Args)]

@@ -36,6 +36,9 @@ use cli::{Cli, Command};
 use interrupt::Interrupt;
 use load::Verb;
 
+/// The exit status 1 means that a run has failed, and 2 that the command line is wrong.
+const DISK_IS_REJECTED: u8 = 3;
+
 fn main() -> ExitCode {
     let interrupt = Interrupt::default();
     let result = match arguments::parse::<Cli>().command {
@@ -44,7 +47,12 @@ fn main() -> ExitCode {
         Command::V3(options) => load::run_v3(&options, &interrupt),
         Command::Kubernetes(options) => kubernetes::run(&options, &interrupt),
         Command::Fleet(options) => return exit_code(fleet::run(&options, &interrupt)),
-        Command::Wal(options) => return exit_code(wal::run(&options)),
+        Command::Wal(options) => {
+            let result = wal::run(&options, &interrupt);
+            let is_rejected = matches!(result, Err(wal::WalBenchError::Rejected { .. }));
+            let code = exit_code(result);
+            return if is_rejected { ExitCode::from(DISK_IS_REJECTED) } else { code };
+        }
         Command::Man => {
             output::print(&man::page(&Cli::command()));
             Ok(())

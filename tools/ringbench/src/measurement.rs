@@ -31,6 +31,10 @@ impl Times {
         self.0.record_n(time.as_nanos() as u64, count).expect("the histogram grows");
     }
 
+    pub fn add(&mut self, other: &Times) {
+        self.0.add(&other.0).expect("the histogram grows");
+    }
+
     pub fn len(&self) -> u64 {
         self.0.len()
     }
@@ -143,7 +147,7 @@ impl Measurement {
 
     /// The begin of the longest stall within the period, and its length.
     pub fn stall(&self) -> (Duration, Duration) {
-        (self.longest_stall.start - self.period.start, length(&self.longest_stall))
+        (self.longest_stall.start.saturating_sub(self.period.start), length(&self.longest_stall))
     }
 
     pub fn succeed(&mut self, planned: Duration, now: Duration) {
@@ -227,7 +231,7 @@ impl Measurement {
                 latency: (!times.is_empty()).then(|| [times.quantile(0.5), times.quantile(0.99), times.max()]),
             };
             self.rows.extend((!row.length.is_zero()).then_some(row));
-            self.latency.0.add(&times.0).expect("the histogram grows");
+            self.latency.add(times);
             times.0.reset();
 
             let is_last = self.row_end == self.period.end;

@@ -9,7 +9,7 @@ impl Rng {
         Rng((seed ^ 0x9E37_79B9_7F4A_7C15).max(1))
     }
 
-    fn next(&mut self) -> u64 {
+    pub fn next(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;

@@ -3,8 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::{Medium, StoredFile};
@@ -13,6 +12,13 @@ use ringd_storage::log::format::PAGE_BYTES;
 use ringd_storage::log::prepare::{PrepareError, lay_out};
 
 use super::append::{AppendMethod, LogAppender, open_direct};
+use super::noise::Noise;
+use super::stalls::{Stalls, allowance};
+use super::verdict::SYNC_MAX;
+use crate::error::BenchError;
+use crate::interrupt::Interrupt;
+use crate::measurement::Times;
+use crate::progress::Progress;
 
 pub const FLOOR_FILE_BYTES: u64 = 4 << 20;
 
@@ -43,10 +49,14 @@ pub enum WalBenchError {
     NoSpace { dir: String, free_mb: u64, needed_mb: u64 },
     #[error(transparent)]
     Prepare(#[from] PrepareError),
+    #[error(transparent)]
+    Bench(#[from] BenchError),
     #[error("cannot {action} in {dir}: {source}")]
     Io { action: &'static str, dir: String, source: io::Error },
     #[error("interrupted; the test's files were removed")]
     Interrupted,
+    #[error("the disk is not good enough for {program}")]
+    Rejected { program: &'static str },
 }
 
 /// Results for one group and one file.
@@ -55,9 +65,9 @@ pub struct WalMeasurement {
     pub initial_content: InitialContent,
     pub method: AppendMethod,
     /// Times of an append with its sync.
-    pub append_and_sync: Samples,
+    pub append_and_sync: Times,
     /// Times of the sync alone.
-    pub sync: Samples,
+    pub sync: Times,
 }
 
 /// The content of a file before the first append.
@@ -71,47 +81,50 @@ pub enum InitialContent {
     Allocated,
 }
 
-pub fn create_file(medium: &FsMedium, name: &str, bytes: u64, content: InitialContent) -> Result<(), PrepareError> {
-    let result = match content {
-        InitialContent::ZeroFilled => return lay_out(medium, name, bytes, &mut || {}).map(drop),
-        InitialContent::Recycled => {
-            let file = lay_out(medium, name, bytes, &mut || {})?;
-            let old = [0xa5; PAGE_BYTES as usize];
-            let written = (0..bytes).step_by(old.len()).try_for_each(|at| file.write_at(&old, at));
-            written.and_then(|()| file.sync_data())
-        }
-        InitialContent::Allocated => medium.create(name).and_then(|file| {
-            file.allocate(bytes)?;
-            file.sync_data()
-        }),
-    };
-    result.map_err(|source| PrepareError::Io { what: "fill", file: medium.path_of(name), source })
+/// What all measurements of a run share.
+pub struct Disk<'a> {
+    pub medium: FsMedium,
+    pub noise: Noise,
+    pub stalls: Stalls,
+    pub interrupt: &'a Interrupt,
+    progress: Progress,
 }
 
-/// Durations in nanoseconds.
-#[derive(Clone, Debug, Default)]
-pub struct Samples(Vec<u64>);
-
-impl Samples {
-    pub fn add_since(&mut self, start: Instant) {
-        self.0.push(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
+impl<'a> Disk<'a> {
+    pub fn new(medium: FsMedium, interrupt: &'a Interrupt) -> Self {
+        let progress = Progress::new("wal", Instant::now());
+        Self { medium, noise: Noise::new(), stalls: Stalls::new(), interrupt, progress }
     }
 
-    pub fn merged<'a>(parts: impl IntoIterator<Item = &'a Samples>) -> Samples {
-        Samples(parts.into_iter().flat_map(|part| &part.0).copied().collect())
+    /// `end` is a time of [`Stalls::now`].
+    pub fn goes_on_until(&self, end: Duration) -> bool {
+        self.stalls.now() < end && !self.interrupt.has_happened()
     }
 
-    /// Returns the mean in microseconds, or 0 without samples.
-    pub fn mean_us(&self) -> f64 {
-        self.0.iter().sum::<u64>() as f64 / 1000.0 / self.0.len().max(1) as f64
+    pub fn show_progress(&mut self, step: &str, fraction: f64) {
+        self.progress.update(Instant::now(), fraction, || step.to_owned());
     }
 
-    /// Returns the quantile (0 to 1) in microseconds, or 0 without samples.
-    pub fn quantile_us(&self, quantile: f64) -> f64 {
-        let mut sorted = self.0.clone();
-        sorted.sort_unstable();
-        let rank = (quantile * sorted.len() as f64).ceil() as usize;
-        sorted.get(rank.saturating_sub(1)).map_or(0.0, |nanos| *nanos as f64 / 1000.0)
+    pub fn failed(&self, action: &'static str) -> impl Fn(io::Error) -> WalBenchError + use<> {
+        let dir = self.medium.path_of("");
+        move |source| WalBenchError::Io { action, dir: dir.clone(), source }
+    }
+
+    pub fn create_file(&mut self, name: &str, bytes: u64, content: InitialContent) -> Result<(), PrepareError> {
+        let Self { medium, noise, .. } = self;
+        let result = match content {
+            InitialContent::ZeroFilled => return lay_out(medium, name, bytes, &mut || {}).map(drop),
+            InitialContent::Recycled => {
+                let (file, page) = (lay_out(medium, name, bytes, &mut || {})?, PAGE_BYTES as usize);
+                let written = (0..bytes).step_by(page).try_for_each(|at| file.write_at(noise.take(page), at));
+                written.and_then(|()| file.sync_data())
+            }
+            InitialContent::Allocated => medium.create(name).and_then(|file| {
+                file.allocate(bytes)?;
+                file.sync_data()
+            }),
+        };
+        result.map_err(|source| PrepareError::Io { what: "fill", file: medium.path_of(name), source })
     }
 }
 
@@ -124,15 +137,15 @@ pub struct DiskFloor {
     /// Whether the file system supports direct I/O.
     pub is_direct: bool,
     /// Separate samples for each group, because a large group slows down the next writes to the disk.
-    pub samples: [Samples; GROUPS.len()],
+    pub samples: [Times; GROUPS.len()],
 }
 
 impl DiskFloor {
     const FILE_NAME: &'static str = "floor";
 
-    pub fn prepare(medium: &FsMedium) -> Result<DiskFloor, WalBenchError> {
-        create_file(medium, DiskFloor::FILE_NAME, FLOOR_FILE_BYTES, InitialContent::Recycled)?;
-        let path = medium.path().join(DiskFloor::FILE_NAME);
+    pub fn prepare(disk: &mut Disk<'_>) -> Result<DiskFloor, WalBenchError> {
+        disk.create_file(DiskFloor::FILE_NAME, FLOOR_FILE_BYTES, InitialContent::Recycled)?;
+        let path = disk.medium.path().join(DiskFloor::FILE_NAME);
         let failed = |source| WalBenchError::Io { action: "open", dir: path.display().to_string(), source };
         let (file, is_direct) = match open_direct(&path) {
             Ok(file) => (file, true),
@@ -141,17 +154,16 @@ impl DiskFloor {
             }
             Err(e) => return Err(failed(e)),
         };
-        let mut page = PageBuffer::zeros(PAGE_BYTES as usize);
-        page.fill(0x5a);
+        let page = PageBuffer::zeros(PAGE_BYTES as usize);
         Ok(DiskFloor { file, page, offset: 0, is_direct, samples: Default::default() })
     }
 
-    pub fn sample(&mut self, group_index: usize, is_recorded: bool) -> io::Result<()> {
-        let start = Instant::now();
-        self.file.write_all_at(&self.page, self.offset)?;
-        self.file.sync_data()?;
+    pub fn sample(&mut self, disk: &mut Disk<'_>, group_index: usize, is_recorded: bool) -> io::Result<()> {
+        self.page.copy_from_slice(disk.noise.take(PAGE_BYTES as usize));
+        let write = || self.file.write_all_at(&self.page, self.offset).and_then(|()| self.file.sync_data());
+        let time = disk.stalls.time(SYNC_MAX, write)?;
         if is_recorded {
-            self.samples[group_index].add_since(start);
+            self.samples[group_index].record(time);
         }
         self.offset = (self.offset + PAGE_BYTES) % FLOOR_FILE_BYTES;
         Ok(())
@@ -163,61 +175,55 @@ pub struct MeasuredFile {
     initial_content: InitialContent,
     method: AppendMethod,
     appender: LogAppender,
-    /// The source of all records.
-    record: Vec<u8>,
-    append_and_sync: [Samples; GROUPS.len()],
-    sync: [Samples; GROUPS.len()],
+    append_and_sync: [Times; GROUPS.len()],
+    sync: [Times; GROUPS.len()],
 }
 
 impl MeasuredFile {
     pub fn prepare(
-        medium: &FsMedium,
+        disk: &mut Disk<'_>,
         initial_content: InitialContent,
         method: AppendMethod,
         bytes: u64,
-        stop: &AtomicBool,
     ) -> Result<MeasuredFile, WalBenchError> {
         let name = format!("{initial_content:?}-{method:?}");
-        create_file(medium, &name, bytes, initial_content)?;
-        if stop.load(Ordering::Relaxed) {
-            return Err(WalBenchError::Interrupted);
-        }
-        let failed = |source| WalBenchError::Io { action: "open a file", dir: medium.path_of(""), source };
-        let appender = LogAppender::open(method, medium, &name).map_err(failed)?;
-        let max_record_bytes = GROUPS.iter().map(|g| g.record_bytes).max().unwrap_or(0);
+        disk.create_file(&name, bytes, initial_content)?;
+        let appender = LogAppender::open(method, &disk.medium, &name).map_err(disk.failed("open a file"))?;
         Ok(MeasuredFile {
             initial_content,
             method,
             appender,
-            record: vec![b'r'; max_record_bytes],
             append_and_sync: Default::default(),
             sync: Default::default(),
         })
     }
 
-    pub fn sample(&mut self, group_index: usize, is_recorded: bool) -> io::Result<()> {
+    pub fn sample(&mut self, disk: &mut Disk<'_>, group_index: usize, is_recorded: bool) -> io::Result<()> {
         let group = GROUPS[group_index];
-        let records = vec![&self.record[..group.record_bytes]; group.records];
-        let start = Instant::now();
-        self.appender.append(&records)?;
-        let sync_start = Instant::now();
-        self.appender.sync()?;
+        let bytes = group.record_bytes * group.records;
+        let records: Vec<&[u8]> = disk.noise.take(bytes).chunks(group.record_bytes).collect();
+
+        let append = disk.stalls.time(allowance(bytes), || self.appender.append(&records))?;
+        let sync = disk.stalls.time(allowance(bytes), || self.appender.sync())?;
         if is_recorded {
-            self.sync[group_index].add_since(sync_start);
-            self.append_and_sync[group_index].add_since(start);
+            self.sync[group_index].record(sync);
+            self.append_and_sync[group_index].record(append + sync);
         }
         Ok(())
     }
 
+    /// Leaves out the groups without samples.
     pub fn measurements(self) -> impl Iterator<Item = WalMeasurement> {
         let (initial_content, method) = (self.initial_content, self.method);
         let samples = self.append_and_sync.into_iter().zip(self.sync);
-        GROUPS.into_iter().zip(samples).map(move |(group, (append_and_sync, sync))| WalMeasurement {
-            group,
-            initial_content,
-            method,
-            append_and_sync,
-            sync,
-        })
+        GROUPS.into_iter().zip(samples).filter(|(_, (_, sync))| !sync.is_empty()).map(
+            move |(group, (append_and_sync, sync))| WalMeasurement {
+                group,
+                initial_content,
+                method,
+                append_and_sync,
+                sync,
+            },
+        )
     }
 }

@@ -3,30 +3,34 @@
 //! There is one file for each combination of initial content and append method. A *group* is a set of records that are
 //! appended together and then synced. Each round measures one group in all files in turn, so that a change in the
 //! disk's speed affects all of them. The results are compared with the *floor*, the time of the smallest durable write.
-//! The verdict rests on a separate measurement, in `sustained.rs`.
+//! The verdict rests on separate measurements, in `sustained.rs`, and on the stalls of all writes.
 
 mod append;
+mod device;
 mod measure;
+mod noise;
 mod report;
+mod slowdown;
+mod stalls;
 mod sustained;
 mod verdict;
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd_input::terminal;
 use ringd_storage::io::fs::FsMedium;
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::{QUICK_SAMPLES, WalBenchOptions};
+use crate::interrupt::Interrupt;
 use crate::output;
-use crate::progress::Progress;
 use append::AppendMethod;
-use measure::{DiskFloor, GROUPS, INITIAL_CONTENTS, InitialContent, MeasuredFile, WalBenchError, WalMeasurement};
+use device::Device;
+pub use measure::WalBenchError;
+use measure::{Disk, DiskFloor, GROUPS, INITIAL_CONTENTS, InitialContent, MeasuredFile, WalMeasurement};
+use report::WalReport;
 use sustained::{SUSTAINED_BYTES, Sustained};
 
 /// Space for the frame headers and the padding of a group.
@@ -50,7 +54,7 @@ impl Drop for TemporaryDirectory {
     }
 }
 
-pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
+pub fn run(options: &WalBenchOptions, interrupt: &Interrupt) -> Result<(), WalBenchError> {
     let samples = if options.quick { options.samples.min(QUICK_SAMPLES) } else { options.samples };
     let contents: &[InitialContent] = if options.quick { &INITIAL_CONTENTS[..1] } else { &INITIAL_CONTENTS };
     let method_count = if options.quick { 1 } else { AppendMethod::ALL.len() };
@@ -61,70 +65,73 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
     check_directory(&options.dir, needed_bytes)?;
 
     let io = |action| move |source| WalBenchError::Io { action, dir: options.dir.display().to_string(), source };
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(io("handle signals"))?;
-    }
-
+    interrupt.catch()?;
     let directory = TemporaryDirectory { path: options.dir.join(format!("ringbench-wal-{}", std::process::id())) };
     DirBuilder::new().mode(0o700).create(&directory.path).map_err(io("create a directory"))?;
-    let medium = FsMedium::open(&directory.path).map_err(io("open the directory"))?;
+    let mut disk = Disk::new(FsMedium::open(&directory.path).map_err(io("open the directory"))?, interrupt);
 
-    let mut progress = Progress::new("files", Instant::now());
-    let mut floor = DiskFloor::prepare(&medium)?;
-    let own_method = AppendMethod::of_ringd(floor.is_direct);
-    progress.update(Instant::now(), 0.0, || "sustained writes".to_owned());
-    let sustained = Sustained::measure(&medium, own_method, SUSTAINED_PER_SAMPLE * samples as u32, &stop)?;
+    let mut floor = DiskFloor::prepare(&mut disk)?;
+    let (own_method, load_time) = (AppendMethod::of_ringd(floor.is_direct), SUSTAINED_PER_SAMPLE * samples as u32);
+    let mut sustained = Sustained::measure(&mut disk, own_method, options.duration.unwrap_or(load_time), load_time)?;
 
     let methods: &[_] = if options.quick { &[own_method] } else { &AppendMethod::ALL };
     let mut files = Vec::new();
     let combinations = contents.iter().flat_map(|content| methods.iter().map(move |method| (*content, *method)));
-    for (index, (content, method)) in combinations.enumerate() {
-        if !floor.is_direct && method.is_direct() {
-            continue;
+    for (index, (content, method)) in combinations.enumerate().take_while(|_| !interrupt.has_happened()) {
+        if floor.is_direct || !method.is_direct() {
+            disk.show_progress("files of the table", index as f64 / (contents.len() * methods.len()) as f64);
+            files.push(MeasuredFile::prepare(&mut disk, content, method, file_bytes)?);
         }
-        let fraction = index as f64 / (contents.len() * methods.len()) as f64;
-        progress.update(Instant::now(), fraction, || format!("{content:?}, {}", method.name()));
-        files.push(MeasuredFile::prepare(&medium, content, method, file_bytes, &stop)?);
     }
+    measure_table(&mut disk, &mut floor, &mut files, samples)?;
 
-    progress = Progress::new("wal", Instant::now());
+    let stalled_share = disk.stalls.share();
+    sustained.full_load.longest_stall = disk.stalls.longest.clone();
+    drop(disk);
+
+    let measurements: Vec<WalMeasurement> = files.into_iter().flat_map(MeasuredFile::measurements).collect();
+    let report = WalReport {
+        options,
+        device: Device::of(&options.dir),
+        rounds: samples,
+        floor: &floor,
+        measurements: &measurements,
+        sustained: &sustained,
+        stalled_share,
+        is_interrupted: interrupt.has_happened(),
+    };
+    output::print(&if options.json { report.json() } else { report.text() });
+
+    let verdict = report.verdict().ok_or(WalBenchError::Interrupted)?;
+    match options.require {
+        Some(program) if !verdict.suits(program) => Err(WalBenchError::Rejected { program: program.name() }),
+        _ => Ok(()),
+    }
+}
+
+fn measure_table(
+    disk: &mut Disk<'_>,
+    floor: &mut DiskFloor,
+    files: &mut [MeasuredFile],
+    samples: usize,
+) -> Result<(), WalBenchError> {
+    let interrupt = disk.interrupt;
     // All rounds of a group follow each other, so that a small sync is not slowed down by a large one before it.
-    for (group_index, group) in GROUPS.iter().enumerate() {
+    for group in 0..GROUPS.len() {
         for round in 0..samples {
-            let fraction = (group_index * samples + round) as f64 / (GROUPS.len() * samples) as f64;
-            let message = || format!("{} x {}, round {round}", group.record_bytes, group.records);
-            progress.update(Instant::now(), fraction, message);
-            for step in 0..files.len() {
-                if stop.load(Ordering::Relaxed) {
-                    return Err(WalBenchError::Interrupted);
-                }
+            disk.show_progress("table", (group * samples + round) as f64 / (GROUPS.len() * samples) as f64);
+            for step in (0..files.len()).take_while(|_| !interrupt.has_happened()) {
                 // Each round starts with another file, so that no file always follows the same one.
                 let next = (step + round) % files.len();
                 // Each sample is taken twice, and only the second one is recorded. Disk arrays and disk images of
                 // virtual machines are faster where they were written last, which would otherwise favor the floor's
                 // file, which is written more often than the others.
                 for is_recorded in [false, true] {
-                    floor.sample(group_index, is_recorded).map_err(io("measure the floor"))?;
-                    files[next].sample(group_index, is_recorded).map_err(io("append"))?;
+                    floor.sample(disk, group, is_recorded).map_err(|error| disk.failed("measure the floor")(error))?;
+                    files[next].sample(disk, group, is_recorded).map_err(|error| disk.failed("append")(error))?;
                 }
             }
         }
-    }
-
-    drop(progress);
-    let measurements: Vec<WalMeasurement> = files.into_iter().flat_map(MeasuredFile::measurements).collect();
-    let report = report::WalReport {
-        dir: &options.dir,
-        rounds: samples,
-        floor: &floor,
-        measurements: &measurements,
-        sustained: &sustained,
-    };
-    if options.json {
-        output::print(&format!("{}\n", report.json()));
-    } else {
-        output::print(&report.text());
     }
     Ok(())
 }
@@ -157,6 +164,14 @@ fn check_directory(dir: &Path, needed_bytes: u64) -> Result<(), WalBenchError> {
 mod tests {
     use super::*;
 
+    fn measure(dir: &Path) -> Result<(), WalBenchError> {
+        let (dir, (duration, require, label)) = (dir.to_owned(), Default::default());
+        run(
+            &WalBenchOptions { dir, samples: 2, quick: false, duration, require, label, json: true },
+            &Interrupt::default(),
+        )
+    }
+
     #[test]
     fn disk_usage_equals_the_help_text() {
         let files = (INITIAL_CONTENTS.len() * AppendMethod::ALL.len()) as u64;
@@ -166,8 +181,7 @@ mod tests {
 
     #[test]
     fn a_missing_directory_is_an_error() {
-        let options = WalBenchOptions { dir: "/does/not/exist".into(), samples: 1, quick: true, json: false };
-        let error = run(&options).map_err(|e| e.to_string());
+        let error = measure(Path::new("/does/not/exist")).map_err(|e| e.to_string());
         assert_eq!(
             error,
             Err("/does/not/exist is not a directory; create it first, on the disk to be measured".into())
@@ -177,8 +191,7 @@ mod tests {
     #[test]
     fn all_files_are_removed() {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let options = WalBenchOptions { dir: root.path().to_owned(), samples: 2, quick: false, json: true };
-        run(&options).expect("a new directory can be measured");
+        measure(root.path()).expect("a new directory can be measured");
         assert_eq!(std::fs::read_dir(root.path()).expect("the directory still exists").count(), 0);
     }
 }

@@ -1,21 +1,27 @@
 //! Prints the results as a table or as JSON, and the verdict at the end.
 
-use std::fmt::Write;
-use std::path::Path;
-
+use ringd_input::terminal;
 use serde_json::{Value, json};
 
 use super::append::AppendMethod;
-use super::measure::{AppendGroup, DiskFloor, GROUPS, InitialContent, Samples, WalMeasurement};
-use super::sustained::Sustained;
+use super::device::Device;
+use super::measure::{AppendGroup, DiskFloor, GROUPS, InitialContent, WalMeasurement};
+use super::sustained::{BYTES_PER_WRITE, CLIENTS, Sustained};
 use super::verdict::Verdict;
+use crate::cli::WalBenchOptions;
+use crate::format::{Outcome, latency_json, micros, percentiles_json, times_header, times_row};
+use crate::measurement::Times;
+use crate::output;
 
 pub struct WalReport<'a> {
-    pub dir: &'a Path,
+    pub options: &'a WalBenchOptions,
+    pub device: Option<Device>,
     pub rounds: usize,
     pub floor: &'a DiskFloor,
     pub measurements: &'a [WalMeasurement],
     pub sustained: &'a Sustained,
+    pub stalled_share: f64,
+    pub is_interrupted: bool,
 }
 
 fn content_name(content: InitialContent) -> &'static str {
@@ -35,12 +41,12 @@ fn group_name(group: AppendGroup) -> String {
     format!("{size} x {}", group.records)
 }
 
-fn p50(samples: &Samples) -> f64 {
-    samples.quantile_us(0.5)
+fn p50(samples: &Times) -> f64 {
+    micros(samples.quantile(0.5))
 }
 
-fn p99(samples: &Samples) -> f64 {
-    samples.quantile_us(0.99)
+fn p99(samples: &Times) -> f64 {
+    micros(samples.quantile(0.99))
 }
 
 impl WalReport<'_> {
@@ -73,12 +79,42 @@ impl WalReport<'_> {
         found.expect("ringd's way is always measured")
     }
 
-    fn verdict(&self) -> Verdict {
-        Verdict::new(self.sustained, self.floor_p50(self.single()), self.ratio_to_floor(self.single()))
+    /// `None` if the measurements are incomplete.
+    pub fn verdict(&self) -> Option<Verdict> {
+        let single = (!self.is_interrupted).then(|| self.single())?;
+        Some(Verdict::new(self.sustained, self.floor_p50(single), self.ratio_to_floor(single), self.stalled_share))
     }
 
-    /// Returns one object with `floor`, `rows` and `summary`. All times are in microseconds.
-    pub fn json(&self) -> Value {
+    fn whole_floor(&self) -> Times {
+        let mut floor = Times::default();
+        self.floor.samples.iter().for_each(|samples| floor.add(samples));
+        floor
+    }
+
+    fn outcome(&self) -> Outcome<'_> {
+        let (label, measurement) = (self.options.label.as_deref(), &self.sustained.full_load);
+        let problems = self.is_interrupted.then(|| "interrupted before the verdict".to_owned());
+        Outcome { label, measurement, is_interrupted: self.is_interrupted, problems: problems.into_iter().collect() }
+    }
+
+    fn summary(&self) -> Option<Value> {
+        let (mut summary, single) = (self.verdict()?.json(), self.single());
+        summary["append_and_sync_p50_us"] = p50(&single.append_and_sync).into();
+        summary["append_and_sync_ratio"] = self.ratio_to_floor(single).into();
+        summary["sync_p50_us"] = p50(&single.sync).into();
+        summary["floor_p50_us"] = self.floor_p50(single).into();
+        summary["ratio"] = self.sync_ratio_to_floor(single).into();
+        Some(summary)
+    }
+
+    /// The seconds before the slowdown, and the bytes per second before and after it.
+    fn slowdown(&self) -> Option<(usize, [f64; 2])> {
+        let slowdown = self.sustained.slowdown?;
+        Some((slowdown.seconds, [slowdown.before, slowdown.after].map(|rate| rate * BYTES_PER_WRITE as f64)))
+    }
+
+    /// The common fields describe the full load.
+    pub fn json(&self) -> String {
         let row = |m: &WalMeasurement| {
             json!({
                 "record_bytes": m.group.record_bytes,
@@ -93,10 +129,19 @@ impl WalReport<'_> {
             })
         };
         let rows: Vec<Value> = self.measurements.iter().map(row).collect();
-        let (single, verdict) = (self.single(), self.verdict());
-        let floor = Samples::merged(&self.floor.samples);
-        json!({
-            "dir": self.dir.display().to_string(),
+        let syncs = |times: &Times| json!({"count": times.len(), "latency_us": latency_json(times), "percentiles": percentiles_json(times)});
+        let slowdown = self.slowdown().map(|(seconds, [before, after])| {
+            json!({"seconds": seconds, "bytes_per_second_before": before, "bytes_per_second_after": after})
+        });
+
+        let (floor, device) = (self.whole_floor(), self.device.as_ref());
+        self.outcome().json(json!({
+            "command": "wal",
+            "dir": self.options.dir.display().to_string(),
+            "device": device.map(|device| &device.name),
+            "model": device.and_then(|device| device.model.as_ref()),
+            "file_system": device.map(|device| &device.file_system),
+            "mount_options": device.map(|device| &device.options),
             "rounds": self.rounds,
             "floor": {
                 "what": self.floor_name(),
@@ -104,26 +149,51 @@ impl WalReport<'_> {
                 "p99_us": p99(&floor),
             },
             "rows": rows,
-            "summary": {
-                "append_and_sync_p50_us": p50(&single.append_and_sync),
-                "append_and_sync_ratio": self.ratio_to_floor(single),
-                "sync_p50_us": p50(&single.sync),
-                "floor_p50_us": self.floor_p50(single),
-                "ratio": self.sync_ratio_to_floor(single),
-                "verdict": verdict.paragraphs().join(" "),
-                "good_for_ringd": verdict.suits_ringd(),
-                "good_for_etcd": verdict.suits_etcd(),
-                "one_client_writes_per_second": verdict.single_rate(),
-                "many_clients_writes_per_second": verdict.batched_rate(),
-            },
-        })
+            "summary": self.summary(),
+            "ringd_syncs": syncs(&self.sustained.ringd),
+            "etcd_syncs": syncs(&self.sustained.etcd),
+            "slowdown": slowdown,
+        }))
     }
 
     pub fn text(&self) -> String {
-        let mut out = String::new();
-        let mut line = |text: String| writeln!(out, "{text}").expect("writing to a String cannot fail");
-        line(format!("{}: {} interleaved rounds", self.dir.display(), self.rounds));
-        let floor = Samples::merged(&self.floor.samples);
+        let Sustained { full_load, ringd, etcd, .. } = self.sustained;
+        let mut lines = self.table();
+
+        lines.push(String::new());
+        lines.extend(self.device.iter().map(|Device { name, model, file_system, .. }| {
+            let model = model.as_ref().map_or_else(String::new, |model| format!(" ({model})"));
+            format!("device          {}", terminal::item(&format!("{name}{model}, {file_system}")))
+        }));
+        let (seconds, megabytes) =
+            (full_load.elapsed().as_secs_f64(), full_load.per_second() * BYTES_PER_WRITE as f64 / 1e6);
+        lines.push(format!("full load       {CLIENTS} clients for {seconds:.1} s, {megabytes:.0} MB/s"));
+        lines.extend(self.outcome().text(15));
+
+        lines.push(times_header());
+        let syncs =
+            [("syncs of ringd", ringd), ("syncs of etcd", etcd)].into_iter().filter(|(_, times)| !times.is_empty());
+        lines.extend(syncs.map(|(name, times)| times_row(name, times)));
+
+        lines.push(String::new());
+        lines.extend(self.slowdown().map(|(seconds, rates)| {
+            let [before, after] = rates.map(|bytes| bytes / 1e6);
+            format!(
+                "After {seconds} s of full load, the disk slowed down from {before:.0} to {after:.0} MB/s for the rest of the test, as \
+                 when burst credits end. The following figures are from after that."
+            )
+        }));
+        lines.extend(self.verdict().iter().flat_map(Verdict::paragraphs));
+        output::lines(&lines)
+    }
+
+    fn table(&self) -> Vec<String> {
+        let mut lines = vec![format!("{}: {} interleaved rounds", self.options.dir.display(), self.rounds)];
+        if self.measurements.is_empty() {
+            return lines;
+        }
+
+        let (floor, mut line) = (self.whole_floor(), |text: String| lines.push(text));
         line(format!("raw floor, {}: p50 {:.0} µs, p99 {:.0} µs\n", self.floor_name(), p50(&floor), p99(&floor)));
         let row = |columns: [&str; 7]| {
             let [group, content, method, p50, p99, ratio, sync_ratio] = columns;
@@ -140,7 +210,6 @@ impl WalReport<'_> {
                 line(row([&group, content, m.method.name(), &p50, &p99, &ratio, &sync_ratio]));
             }
         }
-        line(format!("\n{}", self.verdict().paragraphs().join("\n")));
-        out
+        lines
     }
 }

@@ -1,17 +1,20 @@
 //! Writes like a member, and like etcd, for some time without a pause. Unlike the rounds of the table, this includes limits for the
-//! number of operations and for the bandwidth, and the zeros of new segments.
+//! number of operations and for the bandwidth, and the filling of new segments.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::fs::FsFile;
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
 use ringd_storage::io::pages::PageBuffer;
 use ringd_storage::log::prepare::PACE_BYTES;
 
 use super::append::{AppendMethod, LogAppender};
-use super::measure::{InitialContent, Samples, WalBenchError, create_file};
+use super::measure::{Disk, InitialContent, WalBenchError};
+use super::slowdown::Slowdown;
+use super::stalls::allowance;
+use super::verdict::SYNC_MAX;
+use crate::measurement::{Measurement, Row, Times};
 
 const LOG: &str = "log";
 const SPARE: &str = "spare";
@@ -19,6 +22,8 @@ const ETCD_LOG: &str = "etcd-log";
 const FILE_BYTES: u64 = 16 << 20;
 /// The space that [`Sustained::measure`] needs until it returns.
 pub const SUSTAINED_BYTES: u64 = 3 * FILE_BYTES;
+/// A member syncs a segment that it fills after this many bytes.
+const FILL_SYNC_BYTES: u64 = 4 << 20;
 
 /// The number of clients in the forecast, and the size of their values.
 pub const CLIENTS: usize = 256;
@@ -27,93 +32,142 @@ const VALUE_BYTES: usize = 1024;
 const SMALL_BYTES: usize = 128;
 /// The key, the time and the client in an entry.
 const ENTRY_EXTRA_BYTES: usize = 80;
+const ENTRY_BYTES: usize = VALUE_BYTES + ENTRY_EXTRA_BYTES;
+/// Each write of the [`CLIENTS`] takes this much bandwidth: its entry, and as much of the next segment.
+pub const BYTES_PER_WRITE: usize = 2 * ENTRY_BYTES;
 /// A write of etcd. Each second one begins a new block, which changes the journal of the file system.
 const ETCD_WRITE_BYTES: usize = 2300;
 
+/// After Ctrl-C, the loads that hadn't begun are empty.
 pub struct Sustained {
-    /// The times of small writes, one after the other.
-    pub ringd: Samples,
-    pub etcd: Samples,
-    /// The rate of the disk alone, with [`CLIENTS`] clients.
+    /// The writes of [`CLIENTS`] clients.
+    pub full_load: Measurement,
+    pub slowdown: Option<Slowdown>,
+    /// The rate of the disk alone with these clients, after the slowdown.
     pub writes_per_second: f64,
     /// The rate at which a segment is filled.
     pub bytes_per_second: f64,
+    /// The times of small writes, one after the other.
+    pub ringd: Times,
+    pub etcd: Times,
 }
 
 impl Sustained {
-    /// Each of the three loads lasts for `duration`. `method` is that of ringd.
+    /// The full load comes first, so that the other loads measure a disk whose burst credits it has used up. `method` is that of ringd.
     pub fn measure(
-        medium: &FsMedium,
+        disk: &mut Disk<'_>,
         method: AppendMethod,
-        duration: Duration,
-        stop: &AtomicBool,
+        full_load_time: Duration,
+        small_writes_time: Duration,
     ) -> Result<Sustained, WalBenchError> {
-        create_file(medium, SPARE, FILE_BYTES, InitialContent::Allocated)?;
-        create_file(medium, ETCD_LOG, FILE_BYTES, InitialContent::Allocated)?;
-        let start = Instant::now();
-        create_file(medium, LOG, FILE_BYTES, InitialContent::ZeroFilled)?;
-        let bytes_per_second = FILE_BYTES as f64 / start.elapsed().as_secs_f64();
+        let failed = disk.failed("append");
+        disk.create_file(LOG, FILE_BYTES, InitialContent::ZeroFilled)?;
+        disk.create_file(SPARE, FILE_BYTES, InitialContent::Allocated)?;
+        let (full_load, mean_rate) = many_clients(disk, method, full_load_time).map_err(&failed)?;
+        let slowdown = Slowdown::find(&full_load.rows.iter().map(Row::per_second).collect::<Vec<_>>());
 
-        let load = Load { medium, duration, stop };
-        let measure = || {
-            let writes_per_second = load.many_clients(method)?;
-            let ringd = load.one_client(method, LOG, SMALL_BYTES)?;
-            let etcd = load.one_client(AppendMethod::Pwrite, ETCD_LOG, ETCD_WRITE_BYTES)?;
-            [LOG, SPARE, ETCD_LOG].into_iter().try_for_each(|name| medium.remove(name))?;
-            Ok(Sustained { ringd, etcd, writes_per_second, bytes_per_second })
-        };
-        measure().map_err(|source| WalBenchError::Io { action: "append", dir: medium.path_of(""), source })
+        disk.medium.remove(SPARE).map_err(&failed)?;
+        let bytes_per_second = fill(disk, SPARE).map_err(&failed)?;
+
+        let (mut ringd, mut etcd) = (Times::default(), Times::default());
+        let end = disk.stalls.now() + small_writes_time;
+        while disk.goes_on_until(end) {
+            let log = LogAppender::open(method, &disk.medium, LOG).map_err(&failed)?;
+            one_client(disk, log, SMALL_BYTES, SYNC_MAX, end, &mut ringd).map_err(&failed)?;
+        }
+
+        // The syncs of etcd are slower because its blocks are new, so a full file is replaced.
+        let end = disk.stalls.now() + small_writes_time;
+        while disk.goes_on_until(end) {
+            disk.create_file(ETCD_LOG, FILE_BYTES, InitialContent::Allocated)?;
+            let log = LogAppender::open(AppendMethod::Pwrite, &disk.medium, ETCD_LOG).map_err(&failed)?;
+            one_client(disk, log, ETCD_WRITE_BYTES, allowance(ETCD_WRITE_BYTES), end, &mut etcd).map_err(&failed)?;
+            disk.medium.remove(ETCD_LOG).map_err(&failed)?;
+        }
+
+        [LOG, SPARE].into_iter().try_for_each(|name| disk.medium.remove(name)).map_err(&failed)?;
+        let writes_per_second = slowdown.map_or(mean_rate, |slowdown| slowdown.after);
+        Ok(Sustained { full_load, slowdown, writes_per_second, bytes_per_second, ringd, etcd })
     }
 }
 
-struct Load<'a> {
-    medium: &'a FsMedium,
-    duration: Duration,
-    stop: &'a AtomicBool,
+/// Writes at least once, and until `end` or until the file is full.
+fn one_client(
+    disk: &mut Disk<'_>,
+    mut log: LogAppender,
+    bytes: usize,
+    allowance: Duration,
+    end: Duration,
+    times: &mut Times,
+) -> io::Result<()> {
+    loop {
+        let record = disk.noise.take(bytes);
+        times.record(disk.stalls.time(allowance, || log.append(&[record]).and_then(|()| log.sync()))?);
+
+        disk.show_progress("small writes", 1.0);
+        if !disk.goes_on_until(end) || !log.has_room() {
+            return Ok(());
+        }
+    }
 }
 
-impl Load<'_> {
-    fn is_over(&self, start: Instant) -> bool {
-        start.elapsed() >= self.duration || self.stop.load(Ordering::Relaxed)
-    }
+/// Writes the part of a segment that follows `filled` bytes.
+fn fill_part(disk: &mut Disk<'_>, file: &FsFile, part: &mut PageBuffer, filled: u64) -> io::Result<Duration> {
+    part.copy_from_slice(disk.noise.take(PACE_BYTES as usize));
+    disk.stalls.time(allowance(part.len()), || file.write_uncached_at(part, filled % FILE_BYTES))
+}
 
-    /// Ends early if the file is full.
-    fn one_client(&self, method: AppendMethod, name: &str, bytes: usize) -> io::Result<Samples> {
-        let (mut log, record) = (LogAppender::open(method, self.medium, name)?, vec![b'r'; bytes]);
-        let (mut samples, start) = (Samples::default(), Instant::now());
-        while !self.is_over(start) && log.has_room() {
-            let write_start = Instant::now();
-            log.append(&[&record])?;
-            log.sync()?;
-            samples.add_since(write_start);
+/// Fills a new file as a member fills a segment, and returns the bytes per second.
+fn fill(disk: &mut Disk<'_>, name: &str) -> io::Result<f64> {
+    let (file, mut part) = (disk.medium.create(name)?, PageBuffer::zeros(PACE_BYTES as usize));
+    file.expect_overwrites();
+    // Without support for this, the writes allocate the blocks.
+    file.allocate(FILE_BYTES).ok();
+
+    let (mut filled, mut time) = (0, Duration::ZERO);
+    while filled < FILE_BYTES && !disk.interrupt.has_happened() {
+        time += fill_part(disk, &file, &mut part, filled)?;
+        filled += PACE_BYTES;
+        if filled.is_multiple_of(FILL_SYNC_BYTES) {
+            time += disk.stalls.time(allowance(FILL_SYNC_BYTES as usize), || file.sync_data())?;
         }
-        Ok(samples)
     }
+    Ok(filled as f64 / time.as_secs_f64())
+}
 
-    /// Returns the writes per second. Half of the clients wait for the current sync, and the others for the next one.
-    fn many_clients(&self, method: AppendMethod) -> io::Result<f64> {
-        let mut log = LogAppender::open(method, self.medium, LOG)?;
-        let (spare, zeros) = (self.medium.open(SPARE, Access::ReadWrite)?, PageBuffer::zeros(PACE_BYTES as usize));
-        let record = [b'r'; VALUE_BYTES + ENTRY_EXTRA_BYTES];
-        let records = [&record[..]; CLIENTS / 2];
+/// Also returns the mean rate. Half of the clients wait for the current sync, and the others for the next one.
+fn many_clients(disk: &mut Disk<'_>, method: AppendMethod, duration: Duration) -> io::Result<(Measurement, f64)> {
+    const BATCH: usize = CLIENTS / 2;
+    let mut log = LogAppender::open(method, &disk.medium, LOG)?;
+    let (spare, mut part) = (disk.medium.open(SPARE, Access::ReadWrite)?, PageBuffer::zeros(PACE_BYTES as usize));
 
-        let (mut writes, mut filled, start) = (0, 0, Instant::now());
-        loop {
-            // The zeros follow the log, and the time ends with a whole part of them.
-            while writes * record.len() as u64 <= filled {
-                if !log.has_room() {
-                    log.rewind();
-                }
-                log.append(&records)?;
-                log.sync()?;
-                writes += records.len() as u64;
+    let start = disk.stalls.now();
+    let end = start.saturating_add(duration);
+    let mut measurement = Measurement::new(start..end);
+    let (mut writes, mut filled, mut last_sync) = (0, 0, start);
+    loop {
+        // The next segment follows the log, and the time ends with a whole part of that segment.
+        while writes * ENTRY_BYTES as u64 <= filled {
+            if !log.has_room() {
+                log.rewind();
             }
-            if filled > 0 && self.is_over(start) {
-                return Ok(writes as f64 / start.elapsed().as_secs_f64());
-            }
+            let records: Vec<&[u8]> = disk.noise.take(BATCH * ENTRY_BYTES).chunks(ENTRY_BYTES).collect();
+            // The sync may also flush a part of the next segment.
+            let allowance = allowance(BATCH * ENTRY_BYTES + part.len());
+            disk.stalls.time(allowance, || log.append(&records).and_then(|()| log.sync()))?;
 
-            spare.write_uncached_at(&zeros, filled % FILE_BYTES)?;
-            filled += PACE_BYTES;
+            let now = disk.stalls.now();
+            measurement.succeed_many(std::mem::replace(&mut last_sync, now), now, BATCH as u64);
+            writes += BATCH as u64;
         }
+
+        disk.show_progress("full load", (last_sync - start).div_duration_f64(duration));
+        if filled > 0 && !disk.goes_on_until(end) {
+            measurement.stop(disk.stalls.now());
+            return Ok((measurement, writes as f64 / (last_sync - start).as_secs_f64()));
+        }
+
+        fill_part(disk, &spare, &mut part, filled)?;
+        filled += PACE_BYTES;
     }
 }

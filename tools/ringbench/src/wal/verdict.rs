@@ -1,11 +1,21 @@
 //! Forecasts the speed of a member on the measured disk, and judges the disk by the limits of the manual's checklist.
 
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
 use super::sustained::{CLIENTS, Sustained};
+use crate::cli::Program;
+use crate::format::micros;
 
 /// The limit for the 99th percentile of a sync.
-const SYNC_MICROS_MAX: f64 = 10_000.0;
+pub const SYNC_MAX: Duration = Duration::from_millis(10);
 /// Both programs write each value at least twice, and a member that catches up writes its whole state.
-const BYTES_PER_SECOND_MIN: f64 = 20e6;
+pub const BYTES_PER_SECOND_MIN: f64 = 20e6;
+/// After a stall of this length, a leader hands over.
+const STALL_MAX: Duration = Duration::from_millis(500);
+/// The limit for the share of the time that stalls take. With a lower one, a single slow sync would decide a quick run.
+const STALLED_SHARE_MAX: f64 = 0.05;
 /// A disk whose smallest durable write takes less than this only writes to a volatile cache.
 const MIN_PLAUSIBLE_MICROS: f64 = 8.0;
 /// A 99th percentile above this multiple of the median causes a warning.
@@ -29,19 +39,23 @@ pub struct Verdict {
     pub etcd_p99_micros: f64,
     pub disk_writes_per_second: f64,
     pub bytes_per_second: f64,
+    pub longest_stall: Duration,
+    pub stalled_share: f64,
 }
 
 impl Verdict {
-    pub fn new(sustained: &Sustained, floor_micros: f64, over_floor: f64) -> Verdict {
+    pub fn new(sustained: &Sustained, floor_micros: f64, over_floor: f64, stalled_share: f64) -> Verdict {
         Verdict {
             floor_micros,
             over_floor,
-            mean_micros: sustained.ringd.mean_us(),
-            p50_micros: sustained.ringd.quantile_us(0.5),
-            p99_micros: sustained.ringd.quantile_us(0.99),
-            etcd_p99_micros: sustained.etcd.quantile_us(0.99),
+            mean_micros: sustained.ringd.mean_micros(),
+            p50_micros: micros(sustained.ringd.quantile(0.5)),
+            p99_micros: micros(sustained.ringd.quantile(0.99)),
+            etcd_p99_micros: micros(sustained.etcd.quantile(0.99)),
             disk_writes_per_second: sustained.writes_per_second,
             bytes_per_second: sustained.bytes_per_second,
+            longest_stall: sustained.full_load.stall().1,
+            stalled_share,
         }
     }
 
@@ -55,23 +69,35 @@ impl Verdict {
         1e6 / (1e6 / self.disk_writes_per_second + BATCHED_REQUEST_MICROS)
     }
 
-    pub fn suits_ringd(&self) -> bool {
-        self.faults(self.p99_micros).is_empty()
+    pub fn suits(&self, program: Program) -> bool {
+        self.faults(program).is_empty()
     }
 
-    pub fn suits_etcd(&self) -> bool {
-        self.faults(self.etcd_p99_micros).is_empty()
+    fn p99_micros_of(&self, program: Program) -> f64 {
+        match program {
+            Program::Ringd => self.p99_micros,
+            Program::Etcd => self.etcd_p99_micros,
+        }
     }
 
-    /// The reasons against the disk, for a program whose syncs have this 99th percentile.
-    fn faults(&self, p99_micros: f64) -> Vec<String> {
+    /// The reasons against the disk.
+    fn faults(&self, program: Program) -> Vec<String> {
+        let p99_micros = self.p99_micros_of(program);
         let mut faults = Vec::new();
         if self.floor_micros < MIN_PLAUSIBLE_MICROS {
             faults.push("no disk is this fast, so written data will be lost in a power failure".to_owned());
         }
-        if p99_micros >= SYNC_MICROS_MAX {
-            let (found, limit) = (p99_micros / 1e3, SYNC_MICROS_MAX / 1e3);
+        if p99_micros >= micros(SYNC_MAX) {
+            let (found, limit) = (p99_micros / 1e3, micros(SYNC_MAX) / 1e3);
             faults.push(format!("1 % of its syncs take {found:.1} ms or more, and the limit is {limit} ms"));
+        }
+        if self.longest_stall >= STALL_MAX {
+            let (found, limit) = (self.longest_stall.as_secs_f64(), STALL_MAX.as_secs_f64());
+            faults.push(format!("it has stalled for {found:.1} s, and the limit is {limit} s"));
+        }
+        if self.stalled_share > STALLED_SHARE_MAX {
+            let (found, limit) = (self.stalled_share * 100.0, STALLED_SHARE_MAX * 100.0);
+            faults.push(format!("stalls take {found:.1} % of the time, and the limit is {limit} %"));
         }
         if self.bytes_per_second < BYTES_PER_SECOND_MIN {
             let (found, limit) = (self.bytes_per_second / 1e6, BYTES_PER_SECOND_MIN / 1e6);
@@ -80,8 +106,8 @@ impl Verdict {
         faults
     }
 
-    fn judge(&self, program: &str, p99_micros: f64) -> String {
-        let faults = self.faults(p99_micros);
+    fn judge(&self, program: Program) -> String {
+        let (faults, p99_micros, program) = (self.faults(program), self.p99_micros_of(program), program.name());
         if !faults.is_empty() {
             return format!("This disk is not good enough for {program}: {}.", faults.join("; "));
         }
@@ -110,7 +136,24 @@ impl Verdict {
         if self.floor_micros >= MIN_PLAUSIBLE_MICROS && self.p99_micros > UNSTEADY_FACTOR * self.p50_micros {
             forecast.push_str(" Some syncs are much slower, probably because another program uses this disk.");
         }
-        [forecast, self.judge("ringd", self.p99_micros), self.judge("etcd", self.etcd_p99_micros)]
+        [forecast, self.judge(Program::Ringd), self.judge(Program::Etcd)]
+    }
+
+    /// The fields of the summary.
+    pub fn json(&self) -> Value {
+        json!({
+            "verdict": self.paragraphs().join(" "),
+            "good_for_ringd": self.suits(Program::Ringd),
+            "good_for_etcd": self.suits(Program::Etcd),
+            "one_client_writes_per_second": self.single_rate(),
+            "many_clients_writes_per_second": self.batched_rate(),
+            "ringd_sync_p50_us": self.p50_micros,
+            "ringd_sync_p99_us": self.p99_micros,
+            "etcd_sync_p99_us": self.etcd_p99_micros,
+            "bytes_per_second": self.bytes_per_second,
+            "longest_stall_us": micros(self.longest_stall),
+            "stalled_percent": self.stalled_share * 100.0,
+        })
     }
 }
 
@@ -130,6 +173,8 @@ mod tests {
             etcd_p99_micros: 3.0 * micros,
             disk_writes_per_second: 128e6 / micros,
             bytes_per_second: megabytes_per_second * 1e6,
+            longest_stall: Duration::from_secs_f64(millis / 1e3),
+            stalled_share: 0.0,
         }
     }
 
@@ -141,9 +186,11 @@ mod tests {
             (disk(50.0, 125.0), [false, false], "not good enough for ringd: 1 % of its syncs take 50.0 ms or more"),
             (disk(2.0, 10.0), [false, false], "not good enough for ringd: long writes reach 10.0 MB/s"),
             (disk(0.002, 5000.0), [false, false], "will be lost in a power failure"),
+            (Verdict { stalled_share: 0.3, ..disk(2.0, 125.0) }, [false, false], "stalls take 30.0 % of the time"),
+            (Verdict { longest_stall: STALL_MAX, ..disk(2.0, 125.0) }, [false, false], "has stalled for 0.5 s"),
         ] {
             let text = verdict.paragraphs().join(" ");
-            assert_eq!([verdict.suits_ringd(), verdict.suits_etcd()], suits, "{text}");
+            assert_eq!([Program::Ringd, Program::Etcd].map(|program| verdict.suits(program)), suits, "{text}");
             assert!(text.contains(reason), "{text}");
         }
     }
