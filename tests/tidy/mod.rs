@@ -137,6 +137,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
         "configuration files are parsed in one place",
     ),
     ("clap", &["src/config", "benches/", "tools/", "tests/sim/src/main.rs"], "flags are parsed in config"),
+    ("plotters", &["tools/ringbench/src/report/"], "the server draws no charts"),
     ("pprof", &["src/shell/host/profiler.rs"], "profiles are recorded in one place"),
     (
         "flate2",

@@ -71,6 +71,12 @@ pub enum Command {
     /// their syncs must take less than 10 ms, the disk must write 20 MB/s, no stall may last for 0.5 s, and all stalls
     /// may take 5 % of the time.
     Wal(WalBenchOptions),
+    /// Compare results that were saved with --json, as a table and as a page with charts
+    ///
+    /// Results with the same command, settings and --label are rounds of one measurement. Without a label, the results of
+    /// one file are. The table has the median and the range of the rounds, compares each measurement with the first one,
+    /// and says when a difference is within the spread.
+    Report(ReportOptions),
     /// Print the manual page in roff format
     Man,
 }
@@ -98,6 +104,16 @@ pub struct WalBenchOptions {
     /// Print the results as one JSON object instead of text
     #[arg(long)]
     pub json: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ReportOptions {
+    /// Files with one or more results each
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Also write a page with the table and with charts, which needs no other file
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
 }
 
 /// A program for which a disk is judged.

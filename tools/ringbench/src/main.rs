@@ -19,6 +19,7 @@ mod poller;
 mod process;
 mod progress;
 mod quota;
+mod report;
 mod rng;
 mod schedule;
 mod stream;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
             let code = exit_code(result);
             return if is_rejected { ExitCode::from(DISK_IS_REJECTED) } else { code };
         }
+        Command::Report(options) => return exit_code(report::run(&options)),
         Command::Man => {
             output::print(&man::page(&Cli::command()));
             Ok(())
