@@ -28,6 +28,18 @@ impl StreamRequest {
     }
 }
 
+/// Appends the frames for `prefix`, which is short, and `bytes`.
+fn push_data(out: &mut Vec<u8>, stream: u32, mut prefix: &[u8], mut bytes: &[u8], is_last: bool) {
+    while !(prefix.is_empty() && bytes.is_empty()) {
+        let (part, rest) = bytes.split_at(bytes.len().min(MAX_FRAME_BYTES - prefix.len()));
+        let flags = if is_last && rest.is_empty() { END_STREAM } else { 0 };
+        push_frame_head(out, DATA, flags, stream, prefix.len() + part.len());
+        out.extend_from_slice(prefix);
+        out.extend_from_slice(part);
+        (prefix, bytes) = (&[], rest);
+    }
+}
+
 pub(super) struct Flow {
     /// The bytes that the window of the connection still permits.
     window: i64,
@@ -91,44 +103,35 @@ impl Flow {
         is_last: bool,
     ) {
         request.has_last_message = is_last;
-        let bytes = MESSAGE_PREFIX_BYTES + message.len();
-        let is_opened = self.is_opened(stream);
+        let (is_opened, bytes) = (self.is_opened(stream), MESSAGE_PREFIX_BYTES + message.len());
+        let mut prefix = [0; MESSAGE_PREFIX_BYTES];
+        prefix[1..].copy_from_slice(&(message.len() as u32).to_be_bytes());
 
-        // Most messages fit into one frame, and aren't copied to the queue.
-        let is_direct = is_opened && request.queue.is_empty() && bytes <= self.room(request).min(MAX_FRAME_BYTES);
-        if is_direct {
+        // Most messages needn't wait, and aren't copied to the queue.
+        if is_opened && request.queue.is_empty() && bytes <= self.room(request) {
             self.use_room(request, bytes);
-            push_frame_head(out, DATA, if is_last { END_STREAM } else { 0 }, stream, bytes);
+            return push_data(out, stream, &prefix, message, is_last);
         }
-        let destination = if is_direct { &mut *out } else { &mut request.queue };
-        destination.push(0);
-        destination.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        destination.extend_from_slice(message);
 
-        if !is_direct {
-            self.blocked.insert(stream);
-            if is_opened {
-                self.send_queue(out, stream, request);
-            }
+        request.queue.extend_from_slice(&prefix);
+        request.queue.extend_from_slice(message);
+        self.blocked.insert(stream);
+        if is_opened {
+            self.send_queue(out, stream, request);
         }
     }
 
     fn send_queue(&mut self, out: &mut Vec<u8>, stream: u32, request: &mut StreamRequest) {
-        while request.sent < request.queue.len() {
-            let rest = &request.queue[request.sent..];
-            let bytes = rest.len().min(self.room(request)).min(MAX_FRAME_BYTES);
-            if bytes == 0 {
-                return;
-            }
+        let rest = &request.queue[request.sent..];
+        let bytes = rest.len().min(self.room(request));
+        push_data(out, stream, &[], &rest[..bytes], request.has_last_message && bytes == rest.len());
+        request.sent += bytes;
+        self.use_room(request, bytes);
 
-            let flags = if request.has_last_message && bytes == rest.len() { END_STREAM } else { 0 };
-            push_frame(out, DATA, flags, stream, &rest[..bytes]);
-            request.sent += bytes;
-            self.use_room(request, bytes);
+        if request.sent == request.queue.len() {
+            (request.queue, request.sent) = Default::default();
+            self.blocked.remove(&stream);
         }
-
-        (request.queue, request.sent) = Default::default();
-        self.blocked.remove(&stream);
     }
 
     /// Sends what has waited and is now permitted, the oldest stream first.

@@ -31,8 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, PartialEq)]
 pub enum Reply {
     Success(usize),
-    /// A success after which the request still waits for further ones.
-    Event(usize),
+    /// This many successes, after which the request still waits for further ones.
+    Events(usize, u64),
     Failure(usize, Failure),
 }
 
@@ -395,19 +395,20 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
     }
 
     fn record(&mut self, reply: Reply, now: Duration) {
-        let (Reply::Success(slot) | Reply::Event(slot) | Reply::Failure(slot, _)) = reply;
+        let (Reply::Success(slot) | Reply::Events(slot, _) | Reply::Failure(slot, _)) = reply;
         let (link, Some(OpenRequest { planned, is_write, .. })) = self.slots[slot] else { return };
         self.links[link].quiet_since = now;
         self.failed_connections = 0;
-        if !matches!(reply, Reply::Event(_)) {
+        if !matches!(reply, Reply::Events(..)) {
             self.free(slot);
         }
 
         let LoadResult { measurement, groups, .. } = &mut self.result;
-        if let Reply::Failure(_, failure) = reply {
-            return self.fail(failure, planned, now);
+        match reply {
+            Reply::Success(_) => measurement.succeed(planned, now),
+            Reply::Events(_, count) => measurement.succeed_many(planned, now, count),
+            Reply::Failure(_, failure) => return self.fail(failure, planned, now),
         }
-        measurement.succeed(planned, now);
         if let Some(groups) = groups.as_mut().filter(|_| now >= measurement.period().start) {
             groups[usize::from(is_write)].record(now - planned);
         }

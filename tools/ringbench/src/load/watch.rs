@@ -45,7 +45,12 @@ impl<'a> Watches<'a> {
         Self { options, targets, messages, unconfirmed, missing_events, events: Vec::new() }
     }
 
-    fn receive_of_watch(&mut self, session: &mut WatchSession, event: GrpcEvent) -> Result<Option<Reply>, Closed> {
+    fn receive_of_watch(
+        &mut self,
+        session: &mut WatchSession,
+        event: GrpcEvent,
+        replies: &mut Vec<Reply>,
+    ) -> Result<(), Closed> {
         let (stream, head) = match event {
             GrpcEvent::Message { stream, head } => (stream, head),
             GrpcEvent::End { stream, .. } => {
@@ -58,15 +63,20 @@ impl<'a> Watches<'a> {
         if !std::mem::replace(&mut session.is_confirmed[number], true) {
             let response = WatchResponse::decode(&*head).map_err(|_| Closed::Invalid)?;
             self.unconfirmed -= 1;
-            return if response.canceled { Err(Closed::WatchEnded(response.cancel_reason)) } else { Ok(None) };
+            return if response.canceled { Err(Closed::WatchEnded(response.cancel_reason)) } else { Ok(()) };
         }
 
         session.grpc.head_bytes = if self.is_ready() { 0 } else { CONFIRMATION_BYTES };
         let writer = (session.connection * self.options.streams + number) % self.options.writers;
         // Another client may write to the same keys.
-        let Some(missing) = self.missing_events[writer].checked_sub(1) else { return Ok(None) };
+        let Some(missing) = self.missing_events[writer].checked_sub(1) else { return Ok(()) };
         self.missing_events[writer] = missing;
-        Ok(Some(if missing == 0 { Reply::Success(writer) } else { Reply::Event(writer) }))
+        match replies.last_mut() {
+            _ if missing == 0 => replies.push(Reply::Success(writer)),
+            Some(Reply::Events(slot, count)) if *slot == writer => *count += 1,
+            _ => replies.push(Reply::Events(writer, 1)),
+        }
+        Ok(())
     }
 }
 
@@ -120,10 +130,10 @@ impl Protocol for Watches<'_> {
         let mut events = std::mem::take(&mut self.events);
         let result = receive_frames(&mut session.grpc, input, &mut events);
         for event in events.drain(..) {
-            replies.extend(match session.is_confirmed.is_empty() {
-                true => receive_of_write(session, &event),
-                false => self.receive_of_watch(session, event)?,
-            });
+            match session.is_confirmed.is_empty() {
+                true => replies.extend(receive_of_write(session, &event)),
+                false => self.receive_of_watch(session, event, replies)?,
+            }
         }
         self.events = events;
         result
