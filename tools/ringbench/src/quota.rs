@@ -108,10 +108,13 @@ impl QuotaGuard {
         Err(BenchError::QuotaAlmostFull { usage })
     }
 
-    /// Notes that a write has ended, with or without success.
-    pub fn settle(&self, cost: u64) {
-        if let Some(shared) = &self.shared {
-            shared.settled.fetch_add(cost, Ordering::Relaxed);
+    /// Notes that a write has ended. One that the server has answered with an error costs nothing. If it takes effect nevertheless, as
+    /// after a timeout in the server, the next reading has it.
+    pub fn settle(&mut self, cost: u64, is_rejected: bool) {
+        match self.shared.as_ref().filter(|_| cost > 0) {
+            Some(_) if is_rejected => self.begun -= cost,
+            Some(shared) => _ = shared.settled.fetch_add(cost, Ordering::Relaxed),
+            None => {}
         }
     }
 }

@@ -103,7 +103,7 @@ impl Role for Writer {
         let previous = PutResponse::decode(message)?.prev_kv;
         if let Some((key, planned)) = self.open.remove(&number) {
             context.note_version(key, previous.map_or(0, |pair| pair.version) + 1);
-            context.guard.settle(cost(&context.plan.keys.root));
+            context.guard.settle(cost(&context.plan.keys.root), false);
             context.tally.record_write(planned, context.now);
         }
 

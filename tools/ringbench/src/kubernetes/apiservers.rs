@@ -654,7 +654,7 @@ impl<'a> Apiservers<'a> {
             return Err(target_of(self.targets, index).explain(&closed));
         }
 
-        self.guard.settle(request.cost());
+        self.guard.settle(request.cost(), !succeeded);
         self.active_calls -= 1;
         if let Some(call) = client.waiting.pop_front() {
             self.send(index, call);

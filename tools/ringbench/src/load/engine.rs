@@ -400,7 +400,7 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
         self.links[link].quiet_since = now;
         self.failed_connections = 0;
         if !matches!(reply, Reply::Events(..)) {
-            self.free(slot);
+            self.free(slot, matches!(reply, Reply::Failure(..)));
         }
 
         let LoadResult { measurement, groups, .. } = &mut self.result;
@@ -414,12 +414,12 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
         }
     }
 
-    fn free(&mut self, slot: usize) -> Option<OpenRequest> {
+    fn free(&mut self, slot: usize, is_rejected: bool) -> Option<OpenRequest> {
         let (link, open) = &mut self.slots[slot];
         let open = open.take()?;
         self.links[*link].open_requests -= 1;
         self.free_slots.push_back(slot);
-        self.bench.writes.end(open.cost);
+        self.bench.writes.guard.settle(open.cost, is_rejected);
         Some(open)
     }
 
@@ -444,7 +444,7 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
         link.target = (link.target + 1) % self.bench.targets.len();
 
         for at in 0..link.slots.len() {
-            if let Some(open) = self.free(self.links[index].slots[at]) {
+            if let Some(open) = self.free(self.links[index].slots[at], false) {
                 self.fail(failure.clone(), open.planned, now);
             }
         }

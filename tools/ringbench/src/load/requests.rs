@@ -78,15 +78,11 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// Must succeed before a request is sent. Returns the argument for [`Writes::end`].
+    /// Must succeed before a request is sent. Returns the cost that the guard has reserved.
     pub fn begin(&mut self, request: Request) -> Result<u64, BenchError> {
         let grows = request.is_write() && (self.keys.insert(request.number) || self.keeps_versions);
         let cost = if grows { self.cost } else { 0 };
         self.guard.reserve(cost).map(|()| cost)
-    }
-
-    pub fn end(&self, cost: u64) {
-        self.guard.settle(cost);
     }
 }
 
