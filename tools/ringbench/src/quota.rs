@@ -76,6 +76,9 @@ impl QuotaGuard {
             return Self::default();
         }
 
+        // Another run may have just ended.
+        std::thread::sleep(COMMIT_WAIT);
+
         let (sources, sizes): (Vec<_>, Vec<_>) = targets.iter().filter_map(Source::find).unzip();
         let reader = Reader { sources, usual_cost };
         let Some(usage) = reader.tightest(sizes.into_iter().map(Some)) else {
