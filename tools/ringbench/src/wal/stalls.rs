@@ -30,16 +30,14 @@ impl Stalls {
         self.origin.elapsed()
     }
 
-    /// Returns the duration of `write`, which is a stall if it exceeds `allowance`.
+    /// Returns the duration of `write`. The time beyond `allowance` is a stall: a write that arrives then is slower than the limit.
     pub fn time(&mut self, allowance: Duration, write: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
         let start = self.now();
         write()?;
         let time = self.now() - start;
 
         self.measured += time;
-        if time > allowance {
-            self.stalled += time;
-        }
+        self.stalled += time.saturating_sub(allowance);
         if time > self.longest.end - self.longest.start {
             self.longest = start..start + time;
         }
