@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::results::{DISK_COMMAND, Section, list};
 use super::table::number;
+use crate::wal::BYTES_PER_WRITE;
 
 /// The palette of Okabe and Ito, which colour-blind readers can tell apart.
 const COLORS: [RGBColor; 7] = [
@@ -48,8 +49,9 @@ pub fn charts(section: &Section) -> Vec<Chart> {
     let mut charts = Vec::new();
     let mut add = |title, svg: Option<String>| charts.extend(svg.map(|svg| Chart { title, svg }));
 
-    let rates = lines(section, |round| timeline(round, "requests_per_second", 1.0));
-    let title = if is_disk { "Writes per second under full load" } else { "Requests per second" };
+    let (title, factor) =
+        if is_disk { ("MB/s under full load", BYTES_PER_WRITE as f64 / 1e6) } else { ("Requests per second", 1.0) };
+    let rates = lines(section, |round| timeline(round, "requests_per_second", factor));
     let (seconds, rate) = (max(&rates, |point| point.0).ceil(), max(&rates, |point| point.1));
     add(title, draw(&rates, 0.0..seconds, 0.0..rate * 1.05, "seconds", &|second| number(*second)));
 
@@ -63,8 +65,10 @@ pub fn charts(section: &Section) -> Vec<Chart> {
         );
     }
 
-    let of_disk =
-        [("ringd's syncs, in ms", "/ringd_syncs/percentiles"), ("etcd's syncs, in ms", "/etcd_syncs/percentiles")];
+    let of_disk = [
+        ("ringd's syncs by percentile, in ms", "/ringd_syncs/percentiles"),
+        ("etcd's syncs by percentile, in ms", "/etcd_syncs/percentiles"),
+    ];
     for &(title, pointer) in if is_disk { &of_disk[..] } else { &[("Latency by percentile, in ms", "/percentiles")] } {
         let latencies = lines(section, |round| vec![percentiles(round.pointer(pointer).unwrap_or(&Value::Null))]);
         let rarest = 10_f64.powf((max(&latencies, |point| point.0).log10() - 1e-6).ceil().max(1.0));
@@ -120,7 +124,8 @@ fn max(lines: &[Line], coordinate: impl Fn(&Point) -> f64) -> f64 {
 /// The powers of ten around all values.
 fn decades(lines: &[Line]) -> std::ops::Range<f64> {
     let (low, high) = (-max(lines, |point| 1.0 / point.1).log10().ceil(), max(lines, |point| point.1).log10().ceil());
-    10_f64.powf(low)..10_f64.powf(high.max(low + 1.0))
+    // Without the margin, rounding can remove the label of the lowest power.
+    0.999 * 10_f64.powf(low)..10_f64.powf(high.max(low + 1.0))
 }
 
 fn draw<X, Y>(lines: &[Line], x: X, y: Y, x_name: &str, x_label: &dyn Fn(&f64) -> String) -> Option<String>
@@ -140,7 +145,7 @@ where
             .configure_mesh()
             .x_desc(x_name)
             .x_labels(8)
-            .y_labels(8)
+            .y_labels(12)
             .x_label_formatter(x_label)
             .y_label_formatter(&|value| number(*value))
             .label_style(("sans-serif", 16))

@@ -52,7 +52,7 @@ const VERDICTS: [(&str, &str); 3] = [
 ];
 
 /// The fields that say what was measured.
-const PLACES: [&str; 6] = ["target", "dir", "device", "model", "file_system", "version"];
+const PLACES: [&str; 5] = ["target", "dir", "device", "model", "file_system"];
 
 /// The values of a figure in all rounds.
 #[derive(Clone, Copy)]
@@ -153,7 +153,8 @@ impl<'a> Table<'a> {
             .iter()
             .chain(&SETTINGS)
             .filter_map(|field| text_row(field, &|candidate| distinct(candidate, |round| text(&round[field]))));
-        let times = [
+        let runs = [
+            text_row("ringbench version", &|candidate| distinct(candidate, |round| text(&round["version"]))),
             text_row("seconds", &|candidate| distinct(candidate, |round| round["seconds"].as_f64().map(number))),
             text_row("date", &|candidate| {
                 distinct(candidate, |round| Some(round["date"].as_str()?.get(..10)?.to_owned()))
@@ -162,7 +163,7 @@ impl<'a> Table<'a> {
         ];
 
         let (figures, conditions) =
-            (figures.chain(verdicts).collect(), fields.chain(times.into_iter().flatten()).collect());
+            (figures.chain(verdicts).collect(), fields.chain(runs.into_iter().flatten()).collect());
         Self { section, figures, conditions, notes: notes(section) }
     }
 

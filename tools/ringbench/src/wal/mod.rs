@@ -31,6 +31,7 @@ use device::Device;
 pub use measure::WalBenchError;
 use measure::{Disk, DiskFloor, GROUPS, INITIAL_CONTENTS, InitialContent, MeasuredFile, WalMeasurement};
 use report::WalReport;
+pub use sustained::BYTES_PER_WRITE;
 use sustained::{SUSTAINED_BYTES, Sustained};
 
 /// Space for the frame headers and the padding of a group.
