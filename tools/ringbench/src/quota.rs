@@ -12,6 +12,7 @@ use ringd_messages::v3::{Method, StatusResponse};
 
 use crate::direct::Direct;
 use crate::error::BenchError;
+use crate::stream::CONNECT_TIMEOUT;
 use crate::target::Target;
 
 /// The share of a limit up to which a load writes. The rest remains for other clients.
@@ -31,7 +32,7 @@ const COMMIT_WAIT: Duration = Duration::from_millis(200);
 const PARTS_PER_BUDGET: u64 = 16;
 const READING_INTERVAL: Duration = Duration::from_secs(30);
 /// A member that hangs must not delay the readings of the others for long.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The use of one limit of a server.
 #[derive(Clone, Debug, PartialEq)]
@@ -125,14 +126,14 @@ impl QuotaGuard {
 /// A target that reports its sizes.
 struct Source {
     target: Target,
-    read: fn(&Target) -> Option<Sizes>,
+    read: fn(&Target, Duration) -> Option<Sizes>,
     first_file: f64,
 }
 
 impl Source {
     fn find(target: &Target) -> Option<(Self, Sizes)> {
         [read_metrics, read_status].into_iter().find_map(|read| {
-            let sizes = read(target)?;
+            let sizes = read(target, CONNECT_TIMEOUT)?;
             Some((Self { target: target.clone(), read, first_file: sizes.file }, sizes))
         })
     }
@@ -154,7 +155,8 @@ impl Reader {
             let budget = shared.allowed.load(Ordering::Relaxed) - settled_at_reading;
             let spent = shared.settled.load(Ordering::Relaxed) - settled_at_reading;
             if (spent > budget / PARTS_PER_BUDGET || read_at.elapsed() >= READING_INTERVAL)
-                && let Some(usage) = self.tightest(self.sources.iter().map(|source| (source.read)(&source.target)))
+                && let Some(usage) =
+                    self.tightest(self.sources.iter().map(|source| (source.read)(&source.target, RENEWAL_TIMEOUT)))
             {
                 (read_at, settled_at_reading) = (Instant::now(), settled);
                 shared.allowed.store(settled.saturating_add(usage.budget()), Ordering::Relaxed);
@@ -200,8 +202,8 @@ impl Sizes {
 }
 
 /// The metrics need no login, and every version of etcd has its quota there.
-fn read_metrics(target: &Target) -> Option<Sizes> {
-    let (_, page) = target.client(None, METRICS_TIMEOUT).fetch(&target.endpoint, "/metrics").ok()?;
+fn read_metrics(target: &Target, timeout: Duration) -> Option<Sizes> {
+    let (_, page) = target.client(None, timeout).fetch(&target.endpoint, "/metrics").ok()?;
     parse_metrics(str::from_utf8(&page).ok()?)
 }
 
@@ -217,7 +219,7 @@ fn parse_metrics(page: &str) -> Option<Sizes> {
 }
 
 /// For an address that only serves gRPC.
-fn read_status(target: &Target) -> Option<Sizes> {
+fn read_status(target: &Target, _: Duration) -> Option<Sizes> {
     let status: StatusResponse = Direct::open(target, None).ok()?.call(Method::Status, &()).ok()?;
     let quota = if status.db_size_quota == 0 { DEFAULT_QUOTA_BYTES } else { status.db_size_quota as f64 };
     Some(Sizes { file: status.db_size as f64, in_use: status.db_size_in_use as f64, quota, ..Sizes::default() })
