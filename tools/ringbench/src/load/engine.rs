@@ -164,12 +164,21 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
         batch_size: Option<usize>,
     ) -> Result<Self, BenchError> {
         let (poller, mut links) = (Poller::new()?, Vec::new());
-        for (index, (target, server)) in
-            bench.targets.iter().enumerate().cycle().take(protocol.connections()).enumerate()
-        {
+        let mut targets: Vec<usize> = (0..bench.targets.len()).collect();
+        while links.len() < protocol.connections() {
+            let (index, target) = (links.len(), targets[links.len() % targets.len()]);
+            let server = &bench.targets[target];
+
             // Connecting one by one doesn't overflow the server's queue of new connections.
-            let stream = ServerStream::connect(server.address, P::tls(server), poller.registry(), index);
-            let stream = stream.map_err(|error| server.explain(&error.into()))?;
+            let stream = match ServerStream::connect(server.address, P::tls(server), poller.registry(), index) {
+                Ok(stream) => stream,
+                Err(error) if targets.len() == 1 => return Err(server.explain(&error.into())),
+                // A member may have stopped since the check at the start, and the clean-up works without it.
+                Err(_) => {
+                    targets.retain(|other| *other != target);
+                    continue;
+                }
+            };
             let socket = Some((Socket::new(stream), protocol.open(index, target)));
             let (slots, open_requests, quiet_since, is_in_flush_list) = Default::default();
             links.push(Link { target, token: index, socket, slots, open_requests, quiet_since, is_in_flush_list });

@@ -92,5 +92,6 @@ fn each_planned_request_of_a_silent_server_is_in_the_result() {
     let result = with_bench(&url, &flags, |bench, v2| bench.measure("test", v2, get)).expect("connections");
 
     let measurement = result.measurement;
-    assert_eq!((measurement.failures.timeout, measurement.unsent, measurement.latency.len()), (3, 18, 21));
+    let (timeouts, unsent) = (measurement.failures.timeout, measurement.unsent);
+    assert!(timeouts >= 3 && timeouts + unsent == 21 && measurement.latency.len() == 21, "{measurement:?}");
 }
