@@ -125,6 +125,7 @@ pub mod tools {
     pub mod damaged_member;
     pub mod error_cases;
     pub mod fleet_cases;
+    pub mod ringbench_cases;
     pub mod without_v2;
 
     mod api_choice;
@@ -151,6 +152,7 @@ pub mod tools {
     mod old_interface;
     mod private_files;
     mod ringbench;
+    mod ringbench_loads;
     mod ringctl;
     mod searches;
     mod terminal;

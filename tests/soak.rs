@@ -57,6 +57,7 @@ pub mod tls {
 pub mod tools {
     pub mod archiving;
     pub mod common;
+    pub mod ringbench_cases;
 }
 
 mod soak_parts {

@@ -162,6 +162,7 @@ pub mod tools {
     pub mod damaged_member;
     pub mod error_cases;
     pub mod fleet_cases;
+    pub mod ringbench_cases;
     pub mod without_v2;
 
     mod advice;
@@ -169,12 +170,14 @@ pub mod tools {
     mod etcd;
     mod etcd_files;
     mod etcd_fleet;
+    mod etcd_ringbench;
     mod history;
     mod long_logs;
     mod long_values;
     mod migration;
     mod mistakes;
     mod recipes;
+    mod ringbench_disks;
 
     mod volumes;
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::LazyLock;
 
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, Server, Terminal, build_program, scratch, wait_for};
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, Server, Terminal, scratch, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -166,15 +166,6 @@ pub fn history(instance: &Instance, target: &str) -> (Vec<Value>, Value) {
     let last = found.pop().expect("a last line");
     assert_eq!(last["end"], true, "{last}");
     (found, last)
-}
-
-/// A server, and the command that simulates a Kubernetes cluster of 60 nodes with it for three seconds.
-pub fn kubernetes() -> (Instance, Command) {
-    let instance = Instance::new();
-    let mut command = Command::new(build_program("ringbench"));
-    command.args(["kubernetes", "--nodes=60", "--pods-per-node=2", "--pod-lifetime=10s", "--json"]);
-    command.args(["--warmup=0", "--duration=3s"]).arg(format!("--target={}", instance.server_url()));
-    (instance, command)
 }
 
 pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use ringd_testkit::{Instance, build_program, free_port, wait_until};
 use serde_json::{Value, json};
 
-use super::common::{ProcessGroup, kubernetes};
+use super::common::ProcessGroup;
 
 #[test]
 fn large_values_are_written_and_read_over_tls() {
@@ -52,8 +52,11 @@ fn several_writers_reach_all_watched_prefixes() {
 
 #[test]
 fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
-    let (instance, mut command) = kubernetes();
+    let instance = Instance::new();
     let _server = instance.start();
+    let mut command = Command::new(build_program("ringbench"));
+    command.args(["kubernetes", "--nodes=60", "--pods-per-node=2", "--pod-lifetime=10s", "--json"]);
+    command.args(["--warmup=0", "--duration=3s"]).arg(format!("--target={}", instance.server_url()));
     let output = command.args(["--compaction-interval=1s", "--restart-apiserver"]).output().expect("ringbench runs");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!((&report["nodes"], &report["pods"]), (&json!(60), &json!(120)));
