@@ -251,7 +251,9 @@ impl Measurement {
     /// Why the figures don't describe a working server.
     pub fn problem(&self) -> Option<String> {
         let errors = self.failures.explanation();
-        if self.completed == 0 {
+        if self.completed == 0 && self.late > 0 {
+            Some("no request succeeded before the end: raise --duration".to_owned())
+        } else if self.completed == 0 {
             Some(format!("no request succeeded ({errors})"))
         } else if self.unanswered > 0 {
             Some(format!("the server hangs: {} requests had no response at the end ({errors})", self.unanswered))
@@ -331,6 +333,13 @@ mod tests {
         assert!(measurement.latency.max() >= 7_200_000 * MS);
         assert!(measurement.problem().is_some_and(|problem| problem.starts_with("the server hangs: 1 requests")));
         assert_eq!(measurement.rows.len(), 2);
+    }
+
+    #[test]
+    fn a_measurement_that_is_shorter_than_a_request_says_so() {
+        let mut measurement = Measurement::new(Duration::ZERO..MS);
+        measurement.succeed(Duration::ZERO, 2 * MS);
+        assert!(measurement.problem().is_some_and(|problem| problem.contains("raise --duration")));
     }
 
     #[test]
