@@ -55,8 +55,8 @@ pub trait Protocol {
     fn receive(&mut self, session: &mut Self::Session, input: &[u8], replies: &mut Vec<Reply>)
     -> Result<usize, Closed>;
 
-    /// Whether requests can begin.
-    fn is_ready(&self) -> bool {
+    /// Whether the connection is set up. The warm-up begins only then, so that no latency has the crowd of handshakes.
+    fn is_ready(_: &mut Self::Session) -> bool {
         true
     }
 
@@ -208,13 +208,16 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
 
     fn wait_until_ready(&mut self) -> Result<(), BenchError> {
         let (mut events, mut quiet_since) = (Events::with_capacity(1024), self.poller.now());
-        while !self.protocol.is_ready() {
+        while !self.links.iter_mut().flat_map(|link| &mut link.socket).all(|(_, session)| P::is_ready(session)) {
             let now = self.poller.now();
             if self.bench.interrupt.take() {
                 return Err(BenchError::Interrupted);
             }
             if now - quiet_since > self.bench.options.timeout {
-                return Err(BenchError::RequestsFailed { action: "start the watches", errors: "timeout".to_owned() });
+                return Err(BenchError::RequestsFailed {
+                    action: "set up all connections",
+                    errors: "timeout".to_owned(),
+                });
             }
 
             if self.turn(&mut events, now + CHECK_INTERVAL)? {

@@ -104,4 +104,8 @@ impl Protocol for V3<'_> {
         }
         result
     }
+
+    fn is_ready(session: &mut V3Session) -> bool {
+        session.grpc.details().is_some_and(|details| details.has_settings)
+    }
 }

@@ -23,7 +23,6 @@ pub struct Watches<'a> {
     options: &'a V3Options,
     targets: &'a [Target],
     messages: Messages,
-    unconfirmed: usize,
     /// For each writer, the number of events that its write still waits for.
     missing_events: Vec<u64>,
     events: Vec<GrpcEvent>,
@@ -35,14 +34,14 @@ pub struct WatchSession {
     grpc: GrpcConnection,
     /// For each watch of a client, whether the server has confirmed it.
     is_confirmed: Vec<bool>,
+    unconfirmed: usize,
     /// The writer of each open write.
     writes: StreamMap<usize>,
 }
 
 impl<'a> Watches<'a> {
     pub fn new(options: &'a V3Options, targets: &'a [Target], messages: Messages) -> Self {
-        let (unconfirmed, missing_events) = (options.load.clients * options.streams, vec![0; options.writers]);
-        Self { options, targets, messages, unconfirmed, missing_events, events: Vec::new() }
+        Self { options, targets, messages, missing_events: vec![0; options.writers], events: Vec::new() }
     }
 
     fn receive_of_watch(
@@ -62,11 +61,13 @@ impl<'a> Watches<'a> {
         let number = (stream / 2) as usize;
         if !std::mem::replace(&mut session.is_confirmed[number], true) {
             let response = WatchResponse::decode(&*head).map_err(|_| Closed::Invalid)?;
-            self.unconfirmed -= 1;
+            session.unconfirmed -= 1;
+            if session.unconfirmed == 0 {
+                session.grpc.head_bytes = 0;
+            }
             return if response.canceled { Err(Closed::WatchEnded(response.cancel_reason)) } else { Ok(()) };
         }
 
-        session.grpc.head_bytes = if self.is_ready() { 0 } else { CONFIRMATION_BYTES };
         let writer = (session.connection * self.options.streams + number) % self.options.writers;
         // Another client may write to the same keys.
         let Some(missing) = self.missing_events[writer].checked_sub(1) else { return Ok(()) };
@@ -111,7 +112,8 @@ impl Protocol for Watches<'_> {
             let stream = grpc.start_call(Method::Watch.path(), &self.targets[target].authority);
             grpc.send_message(stream, self.messages.watch(range), false);
         }
-        WatchSession { connection, target, grpc, is_confirmed: vec![false; watches], writes: StreamMap::default() }
+        let (is_confirmed, writes) = (vec![false; watches], StreamMap::default());
+        WatchSession { connection, target, grpc, is_confirmed, unconfirmed: watches, writes }
     }
 
     fn output(session: &mut WatchSession) -> &mut Vec<u8> {
@@ -139,8 +141,8 @@ impl Protocol for Watches<'_> {
         result
     }
 
-    fn is_ready(&self) -> bool {
-        self.unconfirmed == 0
+    fn is_ready(session: &mut WatchSession) -> bool {
+        session.unconfirmed == 0
     }
 
     fn responses(&self) -> u64 {
