@@ -96,6 +96,17 @@ fn a_server_that_hangs_fails_each_load() {
     }
 }
 
+#[test]
+fn a_rate_beyond_the_server_leaves_requests_unsent_but_is_no_stall() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    let ended = Load::start(&instance.client_url(), "v3 get --no-fill --rate=1000000 --duration=10s").wait();
+
+    assert!(ended.status.success() && figure(&ended.result, "/unsent") > 5e6, "{ended:?}");
+    assert!(figure(&ended.result, "/latency_us/p50") > 3e6, "{ended:?}");
+    assert!(figure(&ended.result, "/longest_stall/seconds") < 0.2, "{ended:?}");
+}
+
 fn start_wal(disk: &TestDisk, flags: &[&str]) -> Load {
     let mut command = Command::new(build_program("ringbench"));
     command.args(["wal", "--quick", "--json"]).args(flags).arg(&disk.mount);

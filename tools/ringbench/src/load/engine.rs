@@ -267,6 +267,8 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
                 self.turn(&mut events, if self.bench.options.spin { Duration::ZERO } else { end })?;
             }
         }
+
+        self.count_unsent();
         Ok(self.result)
     }
 
@@ -286,15 +288,16 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
     fn stop(&mut self, cause: Option<BenchError>, now: Duration) {
         self.result.stop = self.result.stop.take().or(cause);
         self.is_sending = false;
+        self.result.measurement.stop(now);
+    }
 
-        let measurement = &mut self.result.measurement;
-        measurement.stop(now);
-        if let Some(mut schedule) = self.schedule.take() {
-            let end = measurement.period().end;
-            while let Some(planned) = schedule.next_time().filter(|planned| *planned < end) {
-                let count = std::iter::from_fn(|| schedule.take_due(planned)).count();
-                measurement.leave_unsent(planned, count as u64, self.protocol.responses());
-            }
+    /// After a long overload, this takes seconds, so no request may be open.
+    fn count_unsent(&mut self) {
+        let (Some(schedule), measurement) = (&mut self.schedule, &mut self.result.measurement) else { return };
+        let end = measurement.period().end;
+        while let Some(planned) = schedule.next_time().filter(|planned| *planned < end) {
+            let count = std::iter::from_fn(|| schedule.take_due(planned)).count();
+            measurement.leave_unsent(planned, count as u64, self.protocol.responses());
         }
     }
 
