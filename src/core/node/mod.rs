@@ -636,9 +636,8 @@ impl Node {
     }
 
     fn start_snapshot(&mut self, kind: SnapshotKind, effects: &mut Effects) {
-        let Shared { config, replica, machine, .. } = &mut self.shared;
-        self.comparison.cancel_hash(config.id, machine);
-        self.snapshots.start(kind, machine, replica, effects);
+        self.comparison.cancel_hash(self.shared.config.id, &mut self.shared.machine);
+        self.snapshots.start(kind, &mut self.shared, effects);
     }
 
     /// Whether [`Node::poll_effects`] has work without further inputs: entries to apply, proposals to repeat, or memory to free. The

@@ -4,6 +4,8 @@
 //! There is at most one snapshot at a time. An incremental snapshot only contains changes since the one on which it is
 //! based. Entries before a snapshot stay in the log for slow followers, within the limits of [`SnapshotPolicy`].
 
+use std::time::Duration;
+
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::item_class::ItemClass;
@@ -32,11 +34,17 @@ const COMPACT_STEP: u64 = 1024;
 const REMOVED_BYTES_MIN: u64 = 4 << 20;
 /// The same limit while the process is short of memory.
 const REMOVED_BYTES_SHORT: u64 = 1 << 20;
+/// The shortest time from one snapshot to the next one that only the number of entries calls for. The counts of kubeadm and etcd
+/// mean seconds for etcd, but ringd would write several snapshots each second, with values that a compaction is about to drop. A
+/// start replays the entries of this time in less than a second.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// A smaller [`SnapshotPolicy::entries`] asks for frequent snapshots, so [`INTERVAL_MIN`] doesn't apply.
+const PACED_ENTRIES_MIN: u64 = 10_000;
 
 /// When a node creates snapshots, and how much of the log remains.
 #[derive(Clone, Debug)]
 pub struct SnapshotPolicy {
-    /// Number of applied entries between two snapshots. Zero means one.
+    /// Number of applied entries between two snapshots. Zero means one. From 10,000 on, two seconds must pass, too.
     pub entries: u64,
     /// Size of the applied entries between two snapshots, for large entries. Limits the size of the log.
     pub bytes: u64,
@@ -149,6 +157,8 @@ pub(super) struct Snapshots {
     base: Option<SnapshotMarker>,
     /// [`Machine::applied_bytes`] when the last snapshot was started or installed.
     bytes_from: u64,
+    /// The tick at which the last snapshot was started, or zero.
+    started_at: u64,
     /// The entries up to here can be removed from the log.
     compact_to: Option<RaftIndex>,
     /// Whether a follower still needs some of them.
@@ -177,6 +187,7 @@ impl Snapshots {
             index: base.unwrap_or_default().index,
             base,
             bytes_from: 0,
+            started_at: 0,
             compact_to: None,
             is_held: false,
             log_end,
@@ -220,7 +231,7 @@ impl Snapshots {
     /// The snapshot that is due and possible, if there is one. A blocked member writes none.
     pub(super) fn due(
         &mut self,
-        Shared { replica, machine, tick, .. }: &mut Shared,
+        Shared { config, replica, machine, tick, .. }: &mut Shared,
         is_blocked: bool,
         responses: &mut Vec<ProposalResponse>,
     ) -> Option<SnapshotKind> {
@@ -257,7 +268,9 @@ impl Snapshots {
             self.base.filter(|_| !must_be_full && limit != SnapshotLimit::FullOnly && machine.mvcc.can_write_layer());
 
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || is_retry_due);
-        let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
+        let passed = config.heartbeat.saturating_mul(u32::try_from(*tick - self.started_at).unwrap_or(u32::MAX));
+        let is_early = self.policy.entries >= PACED_ENTRIES_MIN && passed < INTERVAL_MIN;
+        let is_log_long = new_entries >= self.policy.entries.max(1) && !is_early || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
         let for_log =
             is_log_long && !is_deferred && (base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes));
@@ -318,8 +331,7 @@ impl Snapshots {
     pub(super) fn start(
         &mut self,
         kind: SnapshotKind,
-        machine: &mut Machine,
-        replica: &Replica,
+        Shared { replica, machine, tick, .. }: &mut Shared,
         effects: &mut Effects,
     ) {
         let base = if let SnapshotKind::Incremental(base) = kind { Some(base) } else { None };
@@ -336,7 +348,7 @@ impl Snapshots {
         machine.store.snapshot_begin(if has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
         machine.mvcc.snapshot_begin(base.is_some());
         machine.end_note_block();
-        self.bytes_from = machine.applied_bytes;
+        (self.bytes_from, self.started_at) = (machine.applied_bytes, *tick);
         self.long_values.saved_bytes = self.long_values.bytes;
         self.faults.damaged_values = false;
 

@@ -365,3 +365,31 @@ fn an_answer_without_an_index_ends_the_leadership_after_a_compaction() {
     cluster.input(0, Input::Peer(answer));
     assert!(!cluster.nodes[0].is_leader());
 }
+
+#[test]
+fn a_usual_count_of_entries_causes_one_snapshot_in_two_seconds() {
+    let ticks_until_snapshots = |entries: u32| {
+        let mut cluster = TestCluster::with_leader(1);
+        let mut config = config(1);
+        config.snapshots = SnapshotPolicy { entries: entries.into(), bytes: u64::MAX, ..config.snapshots };
+        cluster.nodes[0] = start(config, &cluster.disks[0], cluster.now);
+        cluster.input(0, Input::Campaign);
+        cluster.run();
+
+        [(); 2].map(|()| {
+            for seq in 0..entries {
+                cluster.put(0, seq, "/k", "v", None);
+                cluster.run();
+            }
+            let mut ticks = 0;
+            while !cluster.nodes[0].capturing() && ticks < 100 {
+                cluster.tick(1);
+                ticks += 1;
+            }
+            cluster.complete_snapshot(0);
+            ticks
+        })
+    };
+    assert_eq!(ticks_until_snapshots(10_000), [20, 20]);
+    assert_eq!(ticks_until_snapshots(1000), [0, 0]);
+}
