@@ -23,11 +23,11 @@ use crate::shell::auth::tokens::Tokens;
 use crate::shell::boot::other_process::OtherProcess;
 use crate::shell::boot::{check, directory, etcd};
 use crate::shell::clients::frontend::Services;
-use crate::shell::host::{ending, memory, messages, ring};
+use crate::shell::host::{ending, messages, ring};
 use crate::shell::{proxy, run};
 
 pub fn main() -> ExitCode {
-    memory::use_huge_pages(false);
+    ringd_storage::io::huge_pages::use_for_heap(false);
     ending::restore_name();
 
     let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();

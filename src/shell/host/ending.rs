@@ -58,7 +58,7 @@ pub fn restart(message: &str) -> ! {
     // The name selects the program in the image, and the format of the log.
     let name = std::env::args_os().next().unwrap_or_default();
     // The new program would take an inherited setting for that of the operator.
-    super::memory::use_huge_pages(true);
+    ringd_storage::io::huge_pages::use_for_heap(true);
     let run = |program: &OsStr| Command::new(program).arg0(&name).args(std::env::args_os().skip(1)).exec();
     let mut error = run(OsStr::new("/proc/self/exe"));
     if error.kind() == io::ErrorKind::NotFound {

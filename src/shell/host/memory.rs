@@ -3,11 +3,9 @@
 use std::fs::read_to_string;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 use ringd_storage::io::fallback;
 use ringd_storage::io::fs::FsMedium;
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 const GROUPS: &str = "/sys/fs/cgroup";
 const OWN_GROUPS: &str = "/proc/self/cgroup";
@@ -100,17 +98,6 @@ pub fn used_above(limit_bytes: u64) -> Option<u64> {
     exceeding()?;
     super::raw::release_free_memory();
     exceeding()
-}
-
-/// Whether the process may get huge pages at all. Its parent and `MIMALLOC_ALLOW_THP=0` can forbid them.
-static MAY_USE_HUGE_PAGES: LazyLock<bool> = LazyLock::new(|| transparent_huge_pages_are_disabled() == Ok(false));
-
-/// Sets whether the kernel uses huge pages for the memory that the process touches from now on. A sandbox may forbid this call, which
-/// only costs memory.
-pub fn use_huge_pages(is_on: bool) {
-    if *MAY_USE_HUGE_PAGES {
-        let _ = disable_transparent_huge_pages(!is_on);
-    }
 }
 
 /// Makes the allocator return free memory almost at once. Within a second, snapshots free more than a small process has to spare.

@@ -6,9 +6,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringd_storage::io::huge_pages;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::shell::host::{interval, memory, raw};
+use crate::shell::host::{interval, raw};
 use crate::shell::member::driver::LocalMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,11 +29,15 @@ pub async fn run(member: Rc<LocalMember>) {
     loop {
         let before = loop_time();
         // Returning gigabytes takes long.
-        glommio::executor().spawn_blocking(raw::release_expired_memory).await;
+        let release = || {
+            raw::release_expired_memory();
+            huge_pages::release_unused();
+        };
+        glommio::executor().spawn_blocking(release).await;
         interval::next(INTERVAL).await;
 
         busy_intervals = if loop_time() - before > INTERVAL / 2 { busy_intervals.saturating_add(1) } else { 0 };
         let is_worthwhile = busy_intervals >= BUSY_INTERVALS || member.node.borrow().memory() >= LARGE_BYTES;
-        memory::use_huge_pages(is_worthwhile && !member.memory.process.size.get().is_small());
+        huge_pages::use_for_heap(is_worthwhile && !member.memory.process.size.get().is_small());
     }
 }

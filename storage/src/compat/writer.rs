@@ -137,7 +137,7 @@ impl Framer {
             self.raft = self.raft.next();
             let (term, kind) = (Term::new(1), EntryKind::Normal);
             let entry = EntryRef { term, index: self.raft, kind, data, context: &[] };
-            encode_entry(&mut self.frame, &entry);
+            encode_entry(|bytes| self.frame.extend_from_slice(bytes), &entry);
         }
 
         let end = self.frame.len();

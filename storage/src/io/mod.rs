@@ -7,6 +7,8 @@
 pub mod damage;
 pub mod fallback;
 pub mod fs;
+#[doc(hidden)]
+pub mod huge_pages;
 pub mod medium;
 pub mod memory;
 pub mod pace;

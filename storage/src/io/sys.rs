@@ -96,6 +96,30 @@ fn set_lock(file: &File, command: libc::c_int, kind: libc::c_int) -> io::Result<
     Ok(())
 }
 
+/// Where the process gets huge pages. Since Linux 6.18, there is a third mode between on and off: only where advised.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HugePageMode(libc::c_ulong);
+
+impl HugePageMode {
+    pub(crate) const OFF: Self = Self(1);
+
+    /// `None` if a sandbox forbids the call.
+    pub(crate) fn current() -> Option<Self> {
+        prctl(libc::PR_GET_THP_DISABLE, 0, 0).try_into().ok().map(Self)
+    }
+}
+
+pub(crate) fn set_huge_page_mode(HugePageMode(mode): HugePageMode) {
+    // The lowest bit disables huge pages, and the other bits are flags for that.
+    prctl(libc::PR_SET_THP_DISABLE, mode & 1, mode & !1);
+}
+
+fn prctl(option: libc::c_int, first: libc::c_ulong, second: libc::c_ulong) -> libc::c_int {
+    const UNUSED: libc::c_ulong = 0;
+    // SAFETY: The options for huge pages take numbers, and don't access memory of this process.
+    unsafe { libc::prctl(option, first, second, UNUSED, UNUSED) }
+}
+
 /// `struct fiemap` of `linux/fiemap.h`, with space for the result.
 #[repr(C)]
 #[derive(Default)]

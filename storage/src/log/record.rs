@@ -114,32 +114,31 @@ fn header(record_type: u8, kind: u8, body: usize) -> [u8; RECORD_HEADER_BYTES] {
 }
 
 #[inline]
-pub(crate) fn encode_entry(out: &mut Vec<u8>, entry: &EntryRef<'_>) {
+pub(crate) fn encode_entry(mut put: impl FnMut(&[u8]), entry: &EntryRef<'_>) {
     // Each field is appended separately. A copy of an array with all fields would wait until the writes to the array leave the
     // processor's store buffer.
     let body = ENTRY_FIXED_BYTES + entry.context.len() + entry.data.len();
-    out.reserve(RECORD_HEADER_BYTES + body);
-    out.extend_from_slice(&header(TYPE_ENTRY, entry.kind as u8, body));
-    out.extend_from_slice(&entry.term.get().to_le_bytes());
-    out.extend_from_slice(&entry.index.get().to_le_bytes());
-    out.extend_from_slice(&(entry.context.len() as u32).to_le_bytes());
+    put(&header(TYPE_ENTRY, entry.kind as u8, body));
+    put(&entry.term.get().to_le_bytes());
+    put(&entry.index.get().to_le_bytes());
+    put(&(entry.context.len() as u32).to_le_bytes());
     if !entry.context.is_empty() {
-        out.extend_from_slice(entry.context);
+        put(entry.context);
     }
-    out.extend_from_slice(entry.data);
+    put(entry.data);
 }
 
-pub(crate) fn encode_hard_state(out: &mut Vec<u8>, state: &HardState) {
-    out.extend_from_slice(&header(TYPE_HARD_STATE, 0, HARD_STATE_BYTES));
-    out.extend_from_slice(&state.term.get().to_le_bytes());
-    out.extend_from_slice(&state.vote.get().to_le_bytes());
-    out.extend_from_slice(&state.commit.get().to_le_bytes());
+pub(crate) fn encode_hard_state(mut put: impl FnMut(&[u8]), state: &HardState) {
+    put(&header(TYPE_HARD_STATE, 0, HARD_STATE_BYTES));
+    put(&state.term.get().to_le_bytes());
+    put(&state.vote.get().to_le_bytes());
+    put(&state.commit.get().to_le_bytes());
 }
 
-pub(crate) fn encode_snapshot_marker(out: &mut Vec<u8>, marker: &SnapshotMarker, replaces_log: bool) {
-    out.extend_from_slice(&header(TYPE_SNAPSHOT_MARKER, u8::from(replaces_log), SNAPSHOT_MARKER_BYTES));
-    out.extend_from_slice(&marker.index.get().to_le_bytes());
-    out.extend_from_slice(&marker.term.get().to_le_bytes());
+pub(crate) fn encode_snapshot_marker(mut put: impl FnMut(&[u8]), marker: &SnapshotMarker, replaces_log: bool) {
+    put(&header(TYPE_SNAPSHOT_MARKER, u8::from(replaces_log), SNAPSHOT_MARKER_BYTES));
+    put(&marker.index.get().to_le_bytes());
+    put(&marker.term.get().to_le_bytes());
 }
 
 /// Iterates over the records of a frame. After an error, it ends.
@@ -234,9 +233,9 @@ mod tests {
         let state = HardState { term: Term::new(2), vote: MemberId::new(5), commit: RaftIndex::new(8) };
         let marker = SnapshotMarker { index: RaftIndex::new(4), term: Term::new(1) };
         let mut body = Vec::new();
-        encode_entry(&mut body, &entry);
-        encode_hard_state(&mut body, &state);
-        encode_snapshot_marker(&mut body, &marker, true);
+        encode_entry(|bytes| body.extend(bytes), &entry);
+        encode_hard_state(|bytes| body.extend(bytes), &state);
+        encode_snapshot_marker(|bytes| body.extend(bytes), &marker, true);
         let records: Result<Vec<_>, _> = Records::new(&body, 3).collect();
         assert_eq!(
             records.unwrap(),

@@ -41,8 +41,6 @@ use crate::mutation::{self, Mutation};
 const WRITE_BYTES: usize = 4 << 20;
 /// A larger buffer is freed after its write. This is enough for a batch of a hundred values of some KiB.
 const KEPT_BYTES: usize = 2 << 20;
-/// No record is longer than this, without the context and the data of an entry.
-const RECORD_BYTES_MAX: usize = 32;
 
 /// How many retired segments are kept as spares if the disk has room: about as many as are filled between two snapshots. They
 /// neither have to be deleted nor to be filled with zeros, both of which delay the log's syncs.
@@ -668,11 +666,11 @@ impl<M: Medium> FrameBuilder<'_, M> {
         self.changes.last.unwrap_or(self.wal.log.last)
     }
 
-    /// Appends the record that `encode` writes. An entry has `entry_bytes` of context and data.
+    /// Begins a record, and returns the function that appends its bytes.
     #[inline]
-    fn push(&mut self, entry_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) {
-        self.wal.tail.pages.append_with(RECORD_BYTES_MAX + entry_bytes, encode);
+    fn record(&mut self) -> impl FnMut(&[u8]) {
         self.changes.records += 1;
+        |bytes| self.wal.tail.pages.extend_from_slice(bytes)
     }
 
     /// Adds an entry. As in raft, it replaces the entry with the same index and all entries after that.
@@ -681,7 +679,7 @@ impl<M: Medium> FrameBuilder<'_, M> {
     /// If entries are missing between the last entry and this one.
     pub fn push_entry(&mut self, entry: &EntryRef<'_>) {
         assert!(entry.index > RaftIndex::ZERO && entry.index <= self.last().next(), "a gap in the raft log");
-        self.push(entry.context.len() + entry.data.len(), |bytes| record::encode_entry(bytes, entry));
+        record::encode_entry(self.record(), entry);
         self.changes.first_entry.get_or_insert(entry.index);
         self.changes.first_kept = Some(self.changes.first_kept.map_or(entry.index, |first| first.min(entry.index)));
         self.changes.last = Some(entry.index);
@@ -690,7 +688,7 @@ impl<M: Medium> FrameBuilder<'_, M> {
     }
 
     pub fn push_hard_state(&mut self, state: &HardState) {
-        self.push(0, |bytes| record::encode_hard_state(bytes, state));
+        record::encode_hard_state(self.record(), state);
         self.changes.hard_state = Some(*state);
         self.changes.term = self.changes.term.max(state.term);
     }
@@ -701,14 +699,14 @@ impl<M: Medium> FrameBuilder<'_, M> {
     /// If the snapshot contains entries that the log doesn't have.
     pub fn push_snapshot_taken(&mut self, marker: SnapshotMarker) {
         assert!(marker.index > RaftIndex::ZERO && marker.index <= self.last(), "a snapshot ahead of the log");
-        self.push(0, |bytes| record::encode_snapshot_marker(bytes, &marker, false));
+        record::encode_snapshot_marker(self.record(), &marker, false);
         self.changes.snapshot = Some(marker);
     }
 
     /// Records that a snapshot from the leader is published, and replaces the log. The next entry follows the snapshot.
     pub fn push_snapshot_received(&mut self, marker: SnapshotMarker) {
         assert!(marker.index > RaftIndex::ZERO, "a snapshot of nothing");
-        self.push(0, |bytes| record::encode_snapshot_marker(bytes, &marker, true));
+        record::encode_snapshot_marker(self.record(), &marker, true);
         self.changes.snapshot = Some(marker);
         self.changes.first_kept = None;
         self.changes.last = Some(marker.index);
