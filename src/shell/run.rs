@@ -338,7 +338,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     // The log line describes the state after the replay, unless an entry waits for a value from the disk.
     member.turn();
     while member.node.borrow().has_more_to_do() {
-        glommio::executor().yield_now().await;
+        executor::yield_now().await;
         member.turn();
     }
     log_recovered(&member, config, begun);

@@ -16,7 +16,7 @@ use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, Sna
 use super::{LoadSnapshotError, StartError};
 use crate::core::state::install::{State, StateLoader};
 use crate::core::v2::StoreOptions;
-use crate::shell::host::{clock, memory, supervisor};
+use crate::shell::host::{clock, executor, memory, supervisor};
 
 /// Approximate size of a batch. Processing a batch takes much longer than passing it on.
 const BATCH_BYTES: usize = 256 << 10;
@@ -153,7 +153,7 @@ async fn load(loader: &mut StateLoader, items: &ItemBatch) -> Result<(), String>
     for (key, value) in items.iter() {
         loader.item(key, value)?;
         if begun.elapsed() > SLICE {
-            glommio::executor().yield_now().await;
+            executor::yield_now().await;
             begun = clock::monotonic();
         }
     }

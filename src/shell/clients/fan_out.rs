@@ -22,8 +22,8 @@ use crate::core::event::WatchEvent;
 use crate::core::v2::{Event, Fired};
 use crate::core::v3::Woken;
 use crate::metrics::LoopStep;
-use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
+use crate::shell::host::{clock, executor};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::repair::read_watched_event;
 
@@ -211,9 +211,9 @@ impl FanOut {
             loop {
                 // Waits until the connections of the last slice were served. Otherwise, other clients would wait behind
                 // all connections with events.
-                glommio::executor().yield_now().await;
+                executor::yield_now().await;
                 while !ready::are_served(self.last.get()) {
-                    glommio::executor().yield_now().await;
+                    executor::yield_now().await;
                 }
                 if self.waiting() == 0 {
                     break;

@@ -6,6 +6,8 @@ use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement, Pool
 use ringd_storage::io::fallback;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::ring;
+
 /// How long timers and completed I/O may wait while a task runs. glommio's default of 100 ms would increase all tail
 /// latencies.
 const PREEMPT_TIMER: Duration = Duration::from_millis(1);
@@ -32,6 +34,20 @@ pub fn build() -> Result<LocalExecutor, GlommioError<()>> {
         .preempt_timer(PREEMPT_TIMER)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(BLOCKING_THREADS))
         .make()
+}
+
+/// Lets the other ready tasks run. After [`PREEMPT_TIMER`], timers, sockets and the disk get their turn, too.
+#[expect(clippy::disallowed_methods, reason = "this function replaces it")]
+pub async fn yield_now() {
+    ring::expire_timeouts();
+    glommio::executor().yield_now().await;
+}
+
+/// Like [`yield_now`], but continues at once until [`PREEMPT_TIMER`] has passed.
+#[expect(clippy::disallowed_methods, reason = "this function replaces it")]
+pub async fn yield_if_needed() {
+    ring::expire_timeouts();
+    glommio::yield_if_needed().await;
 }
 
 /// Raises the limit for open file descriptors to the hard limit, because each connection needs one.

@@ -40,6 +40,7 @@ use crate::history::progress::LogProgress;
 use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
+use crate::shell::host::executor;
 use crate::shell::host::notify::Notify;
 use crate::shell::memory::limits::MemoryLimits;
 
@@ -550,7 +551,7 @@ pub async fn drive(member: Rc<LocalMember>) {
         if member.node.borrow().has_more_to_do() {
             // The rest follows in further turns, so that other tasks can run in between.
             member.wake.notify();
-            glommio::executor().yield_now().await;
+            executor::yield_now().await;
         }
     }
 }

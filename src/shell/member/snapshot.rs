@@ -26,7 +26,7 @@ use super::driver::LocalMember;
 use crate::core::disk::log_manager::LogManager;
 use crate::core::event::SnapshotSummary;
 use crate::metrics::{LoopStep, nanos};
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 
 /// Size of a slice, which takes much less than 100 µs.
 const SLICE_BYTES: usize = 32 << 10;
@@ -207,7 +207,7 @@ async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
         } else if may_pause && !member.disk.hurry.load(Ordering::Relaxed) {
             Timer::new(CAPTURE_PAUSE).await;
         } else {
-            glommio::executor().yield_now().await;
+            executor::yield_now().await;
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 
 /// How long the work lasts before other tasks run.
 const SLICE: Duration = Duration::from_micros(500);
@@ -34,7 +34,7 @@ pub async fn evict(
             closed += 1;
         }
         if begun.elapsed() > SLICE {
-            glommio::executor().yield_now().await;
+            executor::yield_now().await;
             begun = clock::monotonic();
         }
     }

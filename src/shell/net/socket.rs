@@ -266,7 +266,7 @@ mod tests {
     use futures_lite::future::zip;
 
     use super::*;
-    use crate::shell::host::clock;
+    use crate::shell::host::{clock, executor};
     use crate::shell::net::transfer::{receive, send as send_all};
 
     const LIMIT: Duration = Duration::from_secs(60);
@@ -387,7 +387,7 @@ mod tests {
             let begun = clock::monotonic();
             while !is_received.get() {
                 assert!(begun.elapsed() < LIMIT, "the reader was not woken");
-                glommio::executor().yield_now().await;
+                executor::yield_now().await;
             }
         });
     }

@@ -11,6 +11,7 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use glommio::timer::Timer;
 
 use crate::config::REQUEST_BYTES_MAX;
+use crate::shell::host::executor;
 
 /// Maximum number of bytes per read.
 pub const READ_BYTES: usize = 64 << 10;
@@ -118,7 +119,7 @@ pub async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Re
                 0 => break,
                 read => left = left.saturating_sub(read),
             }
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
         }
         Ok(())
     };

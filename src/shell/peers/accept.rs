@@ -26,8 +26,8 @@ use crate::core::raft::message::PeerMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
 use crate::shell::clients::transport::Opening;
-use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
+use crate::shell::host::{clock, executor};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
@@ -378,7 +378,7 @@ async fn receive_messages(
         since_yield += inbox.len().saturating_sub(before);
         if since_yield >= BYTES_BETWEEN_YIELDS {
             since_yield = 0;
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
         }
     }
 }

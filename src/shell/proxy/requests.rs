@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::config::Timeouts;
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::net::input::Input;
@@ -104,7 +104,7 @@ impl<'m> ClientConnection<'m> {
                     }
                 }
             }
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
         }
     }
 

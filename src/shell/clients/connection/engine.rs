@@ -34,8 +34,8 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::http2::{self, Http2State};
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::clients::transport::{Opening, Progress, http1};
-use crate::shell::host::clock;
 use crate::shell::host::ending::die;
+use crate::shell::host::{clock, executor};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::memory::eviction;
 use crate::shell::memory::reservation::{Reservation, Total};
@@ -401,7 +401,7 @@ impl Engine {
         let now = clock::monotonic();
         self.front.member.metrics.step(LoopStep::Request, now - begun);
         self.front.member.memory.process.check_if_due(now);
-        glommio::executor().yield_now().await;
+        executor::yield_now().await;
     }
 
     /// Serves the connection in a slot. Returns the cost as described for [`PER_CHECK`].
@@ -483,9 +483,9 @@ impl Engine {
             let closing = async {
                 if !is_freed {
                     let _turn = closings.take(None).await;
-                    glommio::executor().yield_now().await;
+                    executor::yield_now().await;
                     while session.close().is_more() {
-                        glommio::executor().yield_now().await;
+                        executor::yield_now().await;
                     }
                 }
                 drop(session);

@@ -17,6 +17,7 @@ use glommio::timer::Timer;
 use super::pre_start::PreStart;
 use crate::metrics;
 use crate::shell::clients::frontend::Frontend;
+use crate::shell::host::executor;
 use crate::shell::net::listen::{Audience, ListenProtocol, Listener};
 use crate::shell::net::socket::Socket;
 use crate::shell::net::stream::Stream;
@@ -96,7 +97,7 @@ pub async fn accept(
     loop {
         if Rc::weak_count(&open) > limits.open_max(&open) {
             // Connections that `close_idle_peer` has chosen are closed when the engine serves them.
-            glommio::executor().yield_now().await;
+            executor::yield_now().await;
         }
 
         // As with etcd, further clients wait in the kernel's backlog until the member has started.

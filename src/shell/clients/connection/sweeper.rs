@@ -10,6 +10,7 @@ use super::table::ConnectionHandle;
 use crate::config::Timeouts;
 use crate::metrics;
 use crate::shell::clients::frontend::Frontend;
+use crate::shell::host::executor;
 
 /// The unit of all time limits.
 const STEP: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ async fn wake_where(front: &Frontend, is_due: impl Fn(&ConnectionHandle) -> bool
             break;
         }
         slot = end;
-        glommio::yield_if_needed().await;
+        executor::yield_if_needed().await;
     }
 }
 

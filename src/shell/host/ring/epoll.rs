@@ -12,6 +12,7 @@
 //! * Operations on a file must be cancelled before the file is closed and its descriptor reused. glommio does so.
 //!   Operations that were left behind are cancelled when the reuse is detected.
 //! * Operations on files in non-blocking mode wait until the file is ready instead of returning `EAGAIN`.
+//! * Timeouts complete only during a call of the emulation, such as [`super::expire_timeouts`].
 //! * Operations and flags that glommio doesn't use return `EINVAL`.
 
 use std::collections::BTreeSet;
@@ -26,16 +27,15 @@ use crate::shell::host::clock;
 use crate::shell::host::readiness::{OF_THE_RING, Poller, WaitingTask, whole_milliseconds};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use ringd_storage::io::fallback;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
+use rustix::thread::sched_yield;
 use slab::Slab;
 
 use super::abi::{
     Completion, ENTER_EXT_ARG, ENTER_GETEVENTS, FEAT_EXT_ARG, FEAT_NODROP, FEAT_SINGLE_MMAP, SETUP_CQSIZE,
     SETUP_IOPOLL, SQE_LINK, SetupParams, op,
 };
-use super::alarm::Alarm;
 use super::calls::{DurableWrite, Execution, OpId, Operation, WOULD_BLOCK};
 use super::disk::DiskBackend;
 use super::queues::Queues;
@@ -111,9 +111,6 @@ struct Ring {
     watchers: Vec<OpId>,
     /// Timeouts that end after a number of completions.
     counting: Vec<OpId>,
-    alarm: Option<Alarm>,
-    /// The timeout whose completion the alarm thread may post, and the position of the completion.
-    alarmed: Option<(OpId, u32)>,
 }
 
 /// All rings of one thread.
@@ -132,12 +129,12 @@ pub struct Rings {
     write: (Option<i32>, WaitingTask),
     spin: Spin,
     begun: Instant,
+    /// Time of the last call or `epoll_wait`, relative to `begun`.
+    now: Duration,
     /// Time of the last `epoll_wait`, relative to `begun`.
     last_poll: Duration,
     /// The value of `last_poll` at the end of the last wait.
     awake_since: Duration,
-    /// The executor runs tasks until a completion appears in memory, which only an alarm can post.
-    runs_tasks: bool,
 }
 
 impl Rings {
@@ -160,9 +157,9 @@ impl Rings {
             write: Default::default(),
             spin: Spin::new(),
             begun: clock::monotonic(),
+            now: Duration::ZERO,
             last_poll: Duration::ZERO,
             awake_since: Duration::ZERO,
-            runs_tasks: false,
         })
     }
 
@@ -183,7 +180,7 @@ impl Rings {
         let fd = file.as_raw_fd();
         let (watchers, counting) = (Vec::new(), Vec::new());
         let is_polled = params.flags & SETUP_IOPOLL != 0;
-        let ring = Ring { fd, is_polled, queues, count: 0, watchers, counting, alarm: None, alarmed: None };
+        let ring = Ring { fd, is_polled, queues, count: 0, watchers, counting };
         // Closing a ring is not reported. A reused descriptor shows that the old ring was closed.
         match self.rings.iter().position(|ring| ring.fd == fd) {
             Some(old) => {
@@ -233,29 +230,23 @@ impl Rings {
             return Err(libc::EINVAL);
         }
         let ring = self.ring(fd).ok_or(libc::EBADF)?;
-        self.disarm_alarms();
+        self.now = self.begun.elapsed();
         self.rings[ring].queues.refill();
         let (taken, has_deadline) = self.submit(ring, submitted);
-        // glommio sets a timer before it runs tasks until the next completion, and before it sleeps.
-        self.runs_tasks |= has_deadline;
         self.take_results();
         let waited = if flags & ENTER_GETEVENTS != 0 && self.rings[ring].queues.ready() < wanted {
-            self.runs_tasks = false;
             let waited = self.wait(ring, wanted, limit);
             self.poller.forget_woken();
             waited
         } else {
             // A ring in polling mode asks for completions in each call, which is no reason to call `epoll_wait`.
             let asks = flags & ENTER_GETEVENTS != 0 && !self.rings[ring].is_polled;
-            if asks || !has_deadline && self.begun.elapsed() - self.last_poll > POLL_EVERY {
+            if asks || !has_deadline && self.now - self.last_poll > POLL_EVERY {
                 let _ = self.poll_events(Some(Duration::ZERO));
             }
             self.expire();
             Ok(())
         };
-        if self.runs_tasks {
-            self.set_alarms();
-        }
         if taken > 0 { Ok(taken) } else { waited.map(|()| 0) }
     }
 
@@ -372,10 +363,9 @@ impl Rings {
     }
 
     fn start_timeout(&mut self, id: OpId) {
-        let now = self.begun.elapsed();
         let op = &mut self.ops[id];
         op.waits_for = WaitsFor::Time;
-        op.deadline = op.span.and_then(|span| now.checked_add(span));
+        op.deadline = op.span.and_then(|span| self.now.checked_add(span));
         if let Some(deadline) = op.deadline {
             self.timers.insert((deadline, id));
         }
@@ -615,7 +605,8 @@ impl Rings {
         if sleeps {
             self.disk.will_sleep(false);
         }
-        self.last_poll = self.begun.elapsed();
+        self.now = self.begun.elapsed();
+        self.last_poll = self.now;
         for event in events.drain(..) {
             match event.data.u64() {
                 BELL => _ = self.take_results(),
@@ -634,45 +625,48 @@ impl Rings {
 
     /// Waits for completions in one ring, or until a task is ready.
     fn wait(&mut self, ring: usize, wanted: u32, limit: Option<Duration>) -> Result<(), Errno> {
-        let spin = self.spin;
-        let begun = spin.begin(|| {
+        let (begun, spin_time) = (self.now, self.spin.limit());
+        while !self.is_over(ring, wanted) && self.now - begun < spin_time {
             // `sleep` below repeats the call and returns the error.
             let _ = self.poll_events(Some(Duration::ZERO));
             self.expire();
-            self.is_over(ring, wanted)
-        });
+            if !self.is_over(ring, wanted) {
+                sched_yield();
+            }
+        }
+
         let waited = if self.is_over(ring, wanted) { Ok(()) } else { self.sleep(ring, wanted, limit) };
-        self.spin.ended(begun);
+        self.spin.waited(begun..self.now);
         self.awake_since = self.last_poll;
         // A ready task is no completion, so `EINTR` tells glommio that the wait has ended early.
         waited.and(if self.rings[ring].queues.ready() >= wanted { Ok(()) } else { Err(libc::EINTR) })
     }
 
     fn sleep(&mut self, ring: usize, wanted: u32, limit: Option<Duration>) -> Result<(), Errno> {
-        let mut now = self.begun.elapsed();
-        let until = now + limit.unwrap_or(if now - self.awake_since > POLL_EVERY { NAP } else { SLEEP_MAX });
+        let until = self.now + limit.unwrap_or(if self.now - self.awake_since > POLL_EVERY { NAP } else { SLEEP_MAX });
         loop {
             let next = self.timers.first().map_or(until, |(deadline, _)| until.min(*deadline));
-            self.poll_events(Some(next.saturating_sub(now)))?;
+            self.poll_events(Some(next.saturating_sub(self.now)))?;
             self.expire();
             if self.is_over(ring, wanted) {
                 return Ok(());
             }
-            now = self.begun.elapsed();
-            if until <= now {
+            if until <= self.now {
                 return Err(if limit.is_some() { libc::ETIME } else { libc::EINTR });
             }
         }
     }
 
+    /// Implements [`super::expire_timeouts`].
+    pub fn expire_now(&mut self) {
+        self.now = self.begun.elapsed();
+        self.expire();
+    }
+
     /// Completes the operations whose timeouts have expired.
     fn expire(&mut self) {
-        if self.timers.is_empty() {
-            return;
-        }
-        let now = self.begun.elapsed();
         while let Some(&(deadline, id)) = self.timers.first()
-            && deadline <= now
+            && deadline <= self.now
         {
             if let Some(limited) = self.ops[id].limited {
                 if self.ops[limited].waits_for == WaitsFor::Disk {
@@ -684,44 +678,6 @@ impl Rings {
                 self.finish(limited, -libc::ECANCELED);
             } else {
                 self.finish(id, -libc::ETIME);
-            }
-        }
-    }
-
-    /// Arms an alarm for the earliest timeout of each ring, except for `LINK_TIMEOUT`s, so that its completion is
-    /// posted while this thread runs tasks.
-    fn set_alarms(&mut self) {
-        for &(deadline, id) in &self.timers {
-            let op = &self.ops[id];
-            let ring = &mut self.rings[op.ring];
-            if ring.alarmed.is_some() || op.limited.is_some() || !ring.queues.has_room() {
-                continue;
-            }
-            if ring.alarm.is_none() {
-                ring.alarm = Alarm::start(ring.queues.memory().clone(), self.begun)
-                    .inspect_err(|error| {
-                        fallback::warn("cannot start the thread for timers", error, "long tasks delay others")
-                    })
-                    .ok();
-            }
-            // Without an alarm thread, the timeout is posted when the ring is entered.
-            let Some(alarm) = &ring.alarm else { continue };
-            let user_data = op.operation.submission().user_data;
-            let completion = Completion { user_data, result: -libc::ETIME, flags: 0 };
-            let tail = ring.queues.lay_out(completion);
-            alarm.arm(deadline, tail);
-            ring.alarmed = Some((id, tail));
-        }
-    }
-
-    /// Disarms all alarms, and continues after timeouts that alarms have posted. Until [`Self::set_alarms`] is called again,
-    /// only this thread posts completions.
-    fn disarm_alarms(&mut self) {
-        for ring in 0..self.rings.len() {
-            let Some((id, tail)) = self.rings[ring].alarmed.take() else { continue };
-            let has_rung = self.rings[ring].alarm.as_ref().is_some_and(|alarm| alarm.disarm(tail));
-            if has_rung {
-                self.continue_after(id, -libc::ETIME);
             }
         }
     }

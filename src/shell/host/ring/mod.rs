@@ -8,7 +8,6 @@
 //! executor must therefore be linked with the arguments of that script.
 
 mod abi;
-mod alarm;
 mod calls;
 mod disk;
 mod epoll;
@@ -22,4 +21,5 @@ mod workers;
 mod write;
 
 pub use disk::{choose, warn_of_threads};
+pub use seam::expire_timeouts;
 pub use write::write_and_sync;

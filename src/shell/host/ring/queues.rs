@@ -1,14 +1,10 @@
 //! The shared memory of an emulated ring: the submission and completion queues that liburing maps.
-//!
-//! The executor thread takes submissions and writes completions. The alarm thread only advances the tail of the completion
-//! queue by one, past a completion that [`Queues::lay_out`] has written before (see [`super::alarm`]).
 #![allow(unsafe_code, reason = "memory shared with C code; each block argues its safety")]
 
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::ptr::NonNull;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
@@ -34,17 +30,12 @@ const COMPLETIONS: u32 = 384;
 
 /// Two mappings of one memfd: the queues, and the submission entries.
 #[derive(Debug)]
-pub struct Memory {
+struct Memory {
     words: NonNull<u8>,
     words_bytes: usize,
     submissions: NonNull<Submission>,
     submissions_bytes: usize,
 }
-
-// SAFETY: threads share only atomic words (`word`). `Queues`, which one thread owns, accesses the rest.
-unsafe impl Send for Memory {}
-// SAFETY: as above.
-unsafe impl Sync for Memory {}
 
 impl Memory {
     fn map(file: &OwnedFd, words_bytes: usize, submissions_bytes: usize) -> io::Result<Self> {
@@ -71,7 +62,7 @@ impl Memory {
     }
 
     /// Tail of the completion queue: the number of completions that were ever posted, modulo 2³².
-    pub fn tail(&self) -> &AtomicU32 {
+    fn tail(&self) -> &AtomicU32 {
         self.word(CQ_TAIL)
     }
 }
@@ -89,7 +80,7 @@ impl Drop for Memory {
 /// The kernel's side of the two queues of a ring.
 #[derive(Debug)]
 pub struct Queues {
-    memory: Arc<Memory>,
+    memory: Memory,
     sq_entries: u32,
     cq_entries: u32,
     /// Completions that wait for room in the queue, oldest first.
@@ -109,7 +100,7 @@ impl Queues {
         let submissions_bytes = sq_entries as usize * size_of::<Submission>();
         ftruncate(&file, SUBMISSIONS_AT + submissions_bytes as u64)?;
         let words_bytes = index_at(cq_entries) as usize + sq_entries as usize * size_of::<u32>();
-        let memory = Arc::new(Memory::map(&file, words_bytes, submissions_bytes)?);
+        let memory = Memory::map(&file, words_bytes, submissions_bytes)?;
         for (at, value) in
             [(SQ_MASK, sq_entries - 1), (SQ_ENTRIES, sq_entries), (CQ_MASK, cq_entries - 1), (CQ_ENTRIES, cq_entries)]
         {
@@ -140,11 +131,6 @@ impl Queues {
         };
     }
 
-    /// The memory, which the alarm thread shares.
-    pub fn memory(&self) -> &Arc<Memory> {
-        &self.memory
-    }
-
     /// Takes the next submission.
     pub fn take(&mut self) -> Option<Operation> {
         let head = self.memory.word(SQ_HEAD);
@@ -171,30 +157,19 @@ impl Queues {
     /// Posts a completion, or keeps it for [`Self::refill`] if the queue is full.
     pub fn post(&mut self, completion: Completion) {
         if self.waiting.is_empty() && self.ready() < self.cq_entries {
-            let at = self.lay_out(completion);
+            let at = self.memory.tail().load(Ordering::Relaxed);
+            let slot = at & (self.cq_entries - 1);
+            // SAFETY: `slot` is below the number of completion entries mapped at `COMPLETIONS`, and readers don't access
+            // the entry until the tail has advanced past it.
+            unsafe {
+                let first = self.memory.words.as_ptr().add(COMPLETIONS as usize).cast::<Completion>();
+                first.add(slot as usize).write(completion);
+            }
             self.memory.tail().store(at.wrapping_add(1), Ordering::Release);
         } else {
             self.waiting.push_back(completion);
             self.memory.word(SQ_FLAGS).fetch_or(SQ_CQ_OVERFLOW, Ordering::Relaxed);
         }
-    }
-
-    /// Writes a completion to the next free slot without posting it, and returns the tail. Requires [`Self::has_room`].
-    pub fn lay_out(&mut self, completion: Completion) -> u32 {
-        let at = self.memory.tail().load(Ordering::Relaxed);
-        let slot = at & (self.cq_entries - 1);
-        // SAFETY: `slot` is below the number of completion entries mapped at `COMPLETIONS`, and readers don't access
-        // the entry until the tail has advanced past it.
-        unsafe {
-            let first = self.memory.words.as_ptr().add(COMPLETIONS as usize).cast::<Completion>();
-            first.add(slot as usize).write(completion);
-        }
-        at
-    }
-
-    /// Whether the queue has room for another completion.
-    pub fn has_room(&self) -> bool {
-        self.waiting.is_empty() && self.ready() < self.cq_entries
     }
 
     /// Posts completions that waited for room.

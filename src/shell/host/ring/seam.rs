@@ -51,6 +51,11 @@ pub(super) fn with_rings<T>(work: impl FnOnce(&mut Rings) -> Result<T, c_int>) -
         .unwrap_or(Err(libc::EBADF))
 }
 
+/// Completes the timeouts that are due. The kernel would do that at any time, but the emulation runs only when it is called.
+pub fn expire_timeouts() {
+    RINGS_HERE.with_borrow_mut(|rings| rings.as_mut().map(Rings::expire_now));
+}
+
 /// Replaces `io_uring_setup(2)`.
 ///
 /// # Safety

@@ -11,11 +11,9 @@
 //! glommio's own option for busy-waiting only checks for completions in memory. [`super::epoll`] posts completions of sockets
 //! and disk operations only in `io_uring_enter`, which this option doesn't call.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-use crate::shell::host::clock;
-use rustix::thread::sched_yield;
+use std::time::Duration;
 
 /// Longest time to busy-wait, in microseconds. 0 disables busy-waiting. Set before the executor is built.
 pub static SPIN_US_MAX: AtomicU64 = AtomicU64::new(0);
@@ -27,7 +25,7 @@ const SHORT_ROUNDS: u32 = 2;
 pub struct Spin {
     short_rounds: u32,
     /// The end of the last wait.
-    works_since: Option<Instant>,
+    works_since: Option<Duration>,
 }
 
 impl Spin {
@@ -35,26 +33,18 @@ impl Spin {
         Self { short_rounds: 0, works_since: None }
     }
 
-    /// Begins a wait, and busy-waits until `has_ended` returns true if this is likely to happen soon. The caller may continue
-    /// the wait asleep, and then passes the returned instant to [`Self::ended`].
-    pub fn begin(&self, mut has_ended: impl FnMut() -> bool) -> Instant {
-        let begun = clock::monotonic();
-        if self.short_rounds >= SHORT_ROUNDS {
-            let most = spin_max();
-            while !has_ended() && begun.elapsed() < most {
-                sched_yield();
-            }
-        }
-        begun
+    /// How long the next wait should be a busy one.
+    pub fn limit(&self) -> Duration {
+        if self.short_rounds >= SHORT_ROUNDS { spin_max() } else { Duration::ZERO }
     }
 
-    /// Records the end of a wait that started at `begun`.
-    pub fn ended(&mut self, begun: Instant) {
-        let (now, most) = (clock::monotonic(), spin_max());
-        let has_worked = self.works_since.map_or(most, |since| begun.saturating_duration_since(since));
-        let is_short = has_worked < most && now - begun < most;
+    /// Records the beginning and the end of a wait.
+    pub fn waited(&mut self, Range { start, end }: Range<Duration>) {
+        let most = spin_max();
+        let has_worked = self.works_since.map_or(most, |since| start.saturating_sub(since));
+        let is_short = has_worked < most && end - start < most;
         self.short_rounds = if is_short { self.short_rounds.saturating_add(1) } else { 0 };
-        self.works_since = Some(now);
+        self.works_since = Some(end);
     }
 }
 
@@ -66,28 +56,17 @@ fn spin_max() -> Duration {
 mod tests {
     use super::*;
 
-    /// Longer than any step of the test takes.
-    const LONG_US: u64 = 1_000_000;
-
     #[test]
     fn busy_waits_only_after_short_rounds() {
-        SPIN_US_MAX.store(LONG_US, Ordering::Relaxed);
-        let count_polls = |spin: &Spin| {
-            let mut polls = 0;
-            let begun = spin.begin(|| {
-                polls += 1;
-                true
-            });
-            (polls, begun)
-        };
+        SPIN_US_MAX.store(50, Ordering::Relaxed);
         let mut spin = Spin::new();
+        let mut limit_after = |start, end| {
+            spin.waited(Duration::from_micros(start)..Duration::from_micros(end));
+            spin.limit().as_micros()
+        };
+
         // No work precedes the first wait, so that the first round never counts as short.
-        for expected in [0, 0, 0, 1, 1] {
-            let (polls, begun) = count_polls(&spin);
-            assert_eq!(polls, expected);
-            spin.ended(begun);
-        }
-        spin.ended(clock::monotonic() - Duration::from_micros(LONG_US));
-        assert_eq!(count_polls(&spin).0, 0, "the last wait was long");
+        assert_eq!([0, 20, 40, 60].map(|start| limit_after(start, start + 10)), [0, 0, 50, 50]);
+        assert_eq!(limit_after(80, 130), 0, "the last wait was long");
     }
 }

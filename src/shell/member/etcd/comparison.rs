@@ -15,7 +15,7 @@ use crate::core::etcd::hash_check::{EtcdHash, HashCheck, STORES_HASHES, Verdict,
 use crate::core::input::Input;
 use crate::core::node::etcd_check::{EtcdCheck, Evidence};
 use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::outboxes::Peer;
 use crate::shell::member::own_read::OwnRead;
@@ -307,6 +307,6 @@ async fn complete(member: &Rc<LocalMember>, mut reader: HashReader) -> Result<Ke
 pub(super) async fn end_slice(member: &Rc<LocalMember>, needed: &mut NeededValues) -> Result<(), String> {
     let found = read_for_client(Rc::clone(member), needed.take_missing()).await;
     needed.provide(found.map_err(|damaged| damaged.fault())?);
-    glommio::executor().yield_now().await;
+    executor::yield_now().await;
     Ok(())
 }

@@ -11,8 +11,8 @@ use ringd_storage::ids::MemberId;
 use super::{Body, STALL_LIMIT, deliver, introduction, invalid, snapshot};
 use crate::api::json;
 use crate::core::cluster::silence::SILENCE_LIMIT;
-use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
+use crate::shell::host::{clock, executor};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::peers::book;
@@ -82,7 +82,7 @@ async fn serve_requests(streams: &Rc<PeerStreams>, mut stream: Stream, mut recei
         }
 
         (stream, received) = (body.stream, body.unparsed);
-        glommio::yield_if_needed().await;
+        executor::yield_if_needed().await;
     }
 }
 

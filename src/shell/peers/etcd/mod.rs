@@ -22,6 +22,7 @@ use super::streams::PeerStreams;
 use crate::core::etcd::trial::Program;
 use crate::core::input::Input;
 use crate::core::raft::message::{MESSAGE_BYTES_MAX, PeerMessage, cut, room_for};
+use crate::shell::host::executor;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::wire::etcd::http::Introduction;
@@ -105,7 +106,7 @@ impl Body {
                 return Ok(into.len() - before);
             }
 
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
             if transfer::within(Some(STALL_LIMIT), transfer::receive(&mut self.stream, &mut self.unparsed)).await? == 0
             {
                 return Err(io::ErrorKind::UnexpectedEof.into());

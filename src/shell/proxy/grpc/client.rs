@@ -23,6 +23,7 @@ use crate::api::v3::rpc::{CallKind, Method, of_proxy};
 use crate::api::v3::status::{self, Code, Status};
 use crate::api::v3::watch::{WatchCommand, parse_request};
 use crate::config::commands::GrpcProxy;
+use crate::shell::host::executor;
 use crate::shell::memory::pool::Pool;
 use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::memory::proxy_account::{ProxyAccount, ProxyReservation};
@@ -236,7 +237,7 @@ impl GrpcClient {
             if !exchange.await.unwrap_or(Ok(true))? {
                 return Ok(());
             }
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
         }
     }
 

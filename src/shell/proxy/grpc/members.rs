@@ -21,7 +21,7 @@ use crate::api::v3::proto::{push_bytes, push_number};
 use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{Code, Status};
 use crate::config::url::Url;
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 use crate::shell::memory::proxy_account::ProxyReservation;
 use crate::shell::net::dial;
 use crate::shell::net::stream::Stream;
@@ -446,6 +446,6 @@ async fn process_events(
                 http.finish(sent, out);
             }
         });
-        glommio::yield_if_needed().await;
+        executor::yield_if_needed().await;
     }
 }

@@ -21,7 +21,7 @@ use crate::api::v2::proxy::render_endpoints;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
 use crate::metrics::{self, DropReason};
-use crate::shell::host::clock;
+use crate::shell::host::{clock, executor};
 use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::net::gzip;
 use crate::shell::net::headers::CorsChoice;
@@ -444,7 +444,7 @@ async fn pass(
                 Received::Bytes(_) => {}
                 Received::ClientGone => return Err(io::ErrorKind::ConnectionAborted.into()),
             }
-            glommio::yield_if_needed().await;
+            executor::yield_if_needed().await;
         }
 
         if let BodyForwarding::Parts(stream) = passage {
