@@ -259,6 +259,8 @@ impl LocalMember {
     /// Runs a turn of the node. Never waits.
     pub fn turn(&self) {
         let begun = clock::monotonic();
+        // This turn is the requested one, whichever task runs it.
+        self.wake.take();
 
         let mut effects = self.effects.borrow_mut();
         effects.clear();
@@ -332,6 +334,10 @@ impl LocalMember {
         self.peers.send_values(effects.value_requests.drain(..));
         for notice in effects.notices.drain(..) {
             self.report_notice(&notice);
+        }
+
+        if self.node.borrow().has_more_to_do() {
+            self.wake.notify();
         }
 
         let took = begun.elapsed();
@@ -550,7 +556,6 @@ pub async fn drive(member: Rc<LocalMember>) {
         member.turn();
         if member.node.borrow().has_more_to_do() {
             // The rest follows in further turns, so that other tasks can run in between.
-            member.wake.notify();
             executor::yield_now().await;
         }
     }
