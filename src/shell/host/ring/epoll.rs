@@ -609,13 +609,16 @@ impl Rings {
         self.last_poll = self.now;
         for event in events.drain(..) {
             match event.data.u64() {
-                BELL => _ = self.take_results(),
+                BELL => {}
                 #[allow(clippy::cast_possible_truncation, reason = "the lower half is the descriptor")]
                 data => self.on_ready(data as RawFd, event.flags),
             }
         }
         self.events = events;
-        waited.map_err(rustix::io::Errno::raw_os_error)
+        self.take_results();
+
+        // The kernel's io_uring interrupts the wait between a write and its sync.
+        waited.or_else(|error| if error == rustix::io::Errno::INTR { Ok(()) } else { Err(error.raw_os_error()) })
     }
 
     /// Whether a wait for `wanted` completions has ended.
