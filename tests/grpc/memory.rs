@@ -311,8 +311,7 @@ fn fill_with_keys(instance: &Instance, client: &GrpcClient) {
 #[test]
 fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() {
     let (instance, server, client) = start(&[LOW_MEMORY]);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status of the process");
-    assert!(!status.contains("THP_enabled:\t1"), "huge pages would waste memory");
+    server.wait_for_small_pages();
     client.put("lease", &"1".repeat(500));
     fill_with_keys(&instance, &client);
 
@@ -343,8 +342,7 @@ fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() 
 #[test]
 fn the_memory_of_an_idle_member_follows_its_data() {
     let (_instance, server, client) = start(&["--ringd-memory=8GiB"]);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status of the process");
-    assert!(!status.contains("THP_enabled:\t1"), "huge pages would waste memory");
+    server.wait_for_small_pages();
 
     client.put_long_values(0..400, 1);
     assert!(used_memory(&server) > 100_000_000);

@@ -96,6 +96,16 @@ fn the_server_starts_with_64_kib_of_lockable_memory() {
     stop(server);
 }
 
+/// Linux 6.18 has added this mode. Older kernels reject it, and the server then starts with the usual one.
+#[test]
+fn a_parent_that_permits_only_advised_huge_pages_does_not_enlarge_an_idle_member() {
+    const ONLY_ADVISED: &str =
+        "import ctypes, os, sys; ctypes.CDLL(None).prctl(41, 1, 2, 0, 0); os.execv(sys.argv[1], sys.argv[1:])";
+    let instance = Instance::new();
+    let server = instance.started(Server::spawn(wrap("python3", &["-c", ONLY_ADVISED], &instance.command())));
+    server.wait_for_small_pages();
+}
+
 /// Where io_uring is missing, the unit tests of the rings can't compare them with it.
 #[test]
 fn by_default_the_server_uses_io_uring() {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::output::log_end;
-use crate::{PATIENCE, watchdog};
+use crate::{PATIENCE, wait_until, watchdog};
 
 /// [`Server::stderr`] returns the log once it hasn't grown for this time, or after [`LOG_READS_MAX`] further reads.
 const LOG_PAUSE: Duration = Duration::from_millis(40);
@@ -117,6 +117,12 @@ impl Server {
 
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Waits until the heap can't get huge pages. They are permitted for a moment whenever a buffer for the disk gets one.
+    pub fn wait_for_small_pages(&self) {
+        let status = || std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("a running process");
+        wait_until("a heap without huge pages", || !status().contains("THP_enabled:\t1"));
     }
 
     /// Sends a signal by its number.
