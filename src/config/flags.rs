@@ -423,8 +423,8 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-request-header-max", Size, "65536", Ringd, Effective, "Maximum size of the head of an HTTP/1.1 request, at least 1KiB."),
     flag("ringd-dns-server", Text, "", Ringd, Effective, "IP[:PORT] of the name server for --discovery-srv. The default is the name servers of /etc/resolv.conf."),
     flag("ringd-spin-before-park-us", Uint, "50", Ringd, Effective, "Time for which the server polls before it sleeps, in microseconds, while a few clients send requests one after the other."),
-    flag("ringd-ring", Choice(&["auto", "io_uring", "epoll"]), "auto", Ringd, Effective, "How ringd executes disk operations: with 'io_uring', with threads ('epoll'), or with io_uring if the kernel allows it ('auto')."),
-    flag("ringd-coop-taskrun", Bool, "true", Ringd, NoEffect("ringd uses io_uring only for disk operations"), "Notification mode of io_uring."),
+    flag("ringd-ring", Choice(&["auto", "io_uring", "epoll"]), "auto", Ringd, Effective, "How ringd executes disk operations: with 'io_uring', with threads ('epoll'), or with io_uring if the kernel allows it ('auto'). With io_uring, it also serves connections in batches."),
+    flag("ringd-coop-taskrun", Bool, "true", Ringd, NoEffect("ringd always uses the default mode"), "Notification mode of io_uring."),
 
     flag("config-file", Exact, "", About, Effective, "YAML file with settings. If this flag is given, other flags and variables are ignored, except for --check-config, RINGD_TAKEOVER and the variables for containers (RINGD_DEFAULT_HOST, ETCD_ROOT_PASSWORD, ETCD_ROOT_PASSWORD_FILE)."),
     flag("check-config", Bool, "false", About, Effective, "Check the settings, the files that they name and the dates of certificates, print the result, and exit with 0 or 1. Nothing is started or written."),

@@ -156,7 +156,13 @@ impl TlsSession {
     /// # Errors
     /// The error of `socket`. After `WouldBlock`, the next call continues.
     pub fn send(&mut self, socket: &mut dyn Write) -> io::Result<()> {
-        debug_assert_eq!(self.sent, self.outgoing.len(), "the bytes from `outgoing` were not sent");
+        while self.sent < self.outgoing.len() {
+            match socket.write(&self.outgoing[self.sent..])? {
+                0 => return Err(ErrorKind::WriteZero.into()),
+                bytes => self.sent += bytes,
+            }
+        }
+
         (self.outgoing, self.sent) = (Vec::new(), 0);
         while self.tls.wants_write() {
             if self.tls.write_tls(socket)? == 0 {
@@ -332,6 +338,19 @@ mod tests {
             }
             assert!(got == plain, "{room} bytes from {start}");
         }
+    }
+
+    #[test]
+    fn records_stay_in_order_when_a_send_continues_a_partial_one() {
+        let (mut client, mut server) = connected();
+        client.write(b"first");
+        let start = client.outgoing()[..7].to_vec();
+        client.sent(start.len());
+        client.write(b" second");
+
+        server.digest(&[start, sent_by(&mut client)].concat()).unwrap();
+        let mut plain = [0; 12];
+        assert_eq!((server.read(&mut plain).unwrap(), &plain), (TlsRead::Bytes(12), b"first second"));
     }
 
     #[test]

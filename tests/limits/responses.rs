@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
-use ringd_testkit::transport::translates_to_http2;
+use ringd_testkit::transport::{self, translates_to_http2};
 use ringd_testkit::{HttpResponse, Instance, connect_from, form_head, wait_for, wait_until};
 
 use super::common::{put, request, status};
@@ -200,4 +200,36 @@ fn values_that_grow_when_escaped_are_sent_completely() {
         assert_eq!(length(&reader.request("GET", "/v2/keys/key", ""), "node"), Some(VALUE_BYTES));
     }
     assert_eq!(length(&put("\u{1}"), "prevNode"), Some(VALUE_BYTES));
+}
+
+/// Short responses of connections that are ready together are sent in one batch, which a full socket accepts only in part.
+#[test]
+fn short_responses_stay_whole_and_in_order_while_sockets_are_full() {
+    const ROUNDS: usize = 1500;
+    if translates_to_http2() {
+        return;
+    }
+    let instance = Instance::new();
+    let _server = instance.start();
+    let (mut reader, values) = (instance.connect(), ["a", "b", "c"].map(|letter| letter.repeat(7000)));
+    for (key, value) in values.iter().enumerate() {
+        assert_eq!(put(&mut reader, &format!("/{key}"), &format!("value={value}")).status, 201);
+    }
+
+    let mut paused = [(); 3].map(|()| instance.connect());
+    for round in 0..ROUNDS {
+        paused.iter_mut().for_each(|client| client.begin_get(&format!("/v2/keys/{}", round % values.len())));
+        assert_eq!(reader.request("GET", "/v2/keys/missing", "").status, 404);
+    }
+
+    for client in &mut paused {
+        for value in values.iter().cycle().take(ROUNDS) {
+            assert!(client.receive().json()["node"]["value"] == **value);
+        }
+    }
+}
+
+#[test]
+fn short_responses_stay_whole_with_tls() {
+    transport::repeat("tls", &["limits::responses::short_responses_stay_whole_and_in_order_while_sockets_are_full"]);
 }

@@ -181,6 +181,7 @@ const UNSAFE: &[&str] = &[
     "src/shell/host/ring/calls.rs",
     "src/shell/host/ring/kernel.rs",
     "src/shell/host/ring/queues.rs",
+    "src/shell/host/ring/batch.rs",
     "src/shell/host/ring/tests.rs",
     "src/shell/host/ring/write.rs",
 ];

@@ -109,6 +109,11 @@ impl Readiness {
         self.has_ended.get()
     }
 
+    /// Whether an event has announced data, and none has announced the end or an error.
+    pub fn has_only_data(&self) -> bool {
+        !self.is_drained.get() && !self.has_ended.get()
+    }
+
     /// Whether a read would return `EAGAIN`.
     pub fn is_drained(&self) -> bool {
         self.is_drained.get()

@@ -4,10 +4,11 @@
 //! processing a request, whereas a single `epoll_wait` reports all sockets that have become ready, and idle connections
 //! cost nothing.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub struct Socket {
     // Fields are dropped in order: the registration ends before the descriptor is closed.
     readiness: Registration,
     socket: OwnedFd,
+    /// See [`Socket::add_received`].
+    received: RefCell<Vec<u8>>,
 }
 
 impl Socket {
@@ -40,7 +43,7 @@ impl Socket {
     /// # Errors
     /// The socket can't be registered with epoll.
     pub fn adopt(socket: OwnedFd) -> io::Result<Self> {
-        Ok(Self { readiness: Poller::here()?.watch(&socket)?, socket })
+        Ok(Self { readiness: Poller::here()?.watch(&socket)?, socket, received: RefCell::default() })
     }
 
     /// Connects to an address within `limit`. Without `local`, the kernel chooses the source address.
@@ -100,7 +103,40 @@ impl Socket {
         Self::adopt(accepted.await?)
     }
 
+    /// Whether a caller may make the next system call for a read itself. Only a read reports errors, each of which the kernel returns
+    /// once.
+    pub fn may_receive_ahead(&self) -> bool {
+        self.readiness.has_only_data() && self.received.borrow().is_empty()
+    }
+
+    /// Keeps the bytes of such a call for the next read. `room` is the size of the caller's buffer.
+    pub fn add_received(&self, bytes: &[u8], room: usize) {
+        if (1..room).contains(&bytes.len()) {
+            self.readiness.was_short();
+        }
+        self.received.borrow_mut().extend_from_slice(bytes);
+    }
+
     fn poll_receive(&self, context: &Context<'_>, into: &mut [u8], flags: RecvFlags) -> Poll<io::Result<usize>> {
+        let mut received = self.received.borrow_mut();
+        if received.is_empty() {
+            return self.poll_kernel(context, into, flags);
+        }
+
+        let length = received.len().min(into.len());
+        let (start, rest) = into.split_at_mut(length);
+        start.copy_from_slice(&received[..length]);
+        if !flags.contains(RecvFlags::PEEK) {
+            *received = received[length..].to_vec();
+        }
+
+        // Callers would copy a request that arrives in two parts.
+        let wants_more = !rest.is_empty() && self.readiness.has_only_data();
+        let more = if wants_more { self.poll_kernel(context, rest, flags)? } else { Poll::Pending };
+        Poll::Ready(Ok(length + if let Poll::Ready(bytes) = more { bytes } else { 0 }))
+    }
+
+    fn poll_kernel(&self, context: &Context<'_>, into: &mut [u8], flags: RecvFlags) -> Poll<io::Result<usize>> {
         while !self.readiness.is_drained() {
             match recv(&self.socket, &mut *into, flags) {
                 Ok((_, read)) => {
@@ -204,6 +240,12 @@ impl Socket {
     /// Makes closing the socket reset the connection, which discards unsent data.
     pub fn reset_on_close(&self) {
         let _ = sockopt::set_socket_linger(&self.socket, Some(Duration::ZERO));
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 
@@ -325,6 +367,25 @@ mod tests {
             other.peek(&mut [0]).await.unwrap();
             let (unsent, unread) = (one.queued_bytes(), other.queued_bytes());
             assert!(unsent > 0 && unread > 0 && unsent + unread >= sent, "{unsent} + {unread} of {sent}");
+        });
+    }
+
+    #[test]
+    fn bytes_that_were_received_ahead_come_first() {
+        run(async {
+            let (mut one, mut other) = pair().await;
+            send_all(&mut one, b"abcdefg").await.unwrap();
+            let mut bytes = [0; 4];
+            other.peek(&mut bytes).await.unwrap();
+            assert_eq!(recv(&other, &mut bytes[..], RecvFlags::empty()).unwrap().0, 4);
+            other.add_received(&bytes, 4);
+            assert!(!other.may_receive_ahead());
+
+            assert_eq!((other.peek(&mut bytes[..1]).await.unwrap(), bytes[0]), (1, b'a'));
+            assert_eq!(futures_lite::AsyncReadExt::read(&mut other, &mut bytes[..3]).await.unwrap(), 3);
+            let mut rest = Vec::new();
+            receive(&mut other, &mut rest).await.unwrap();
+            assert_eq!((&bytes[..3], &rest[..]), (&b"abc"[..], &b"defg"[..]));
         });
     }
 

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -127,6 +128,28 @@ impl Stream {
             Self::Plain(socket) => socket,
             Self::Tls(secured) => &secured.socket,
         }
+    }
+
+    /// Begins a write of `bytes` for a caller that makes the first system call itself. Returns the arguments of that call, after
+    /// which [`Self::end_write`] must follow.
+    pub fn begin_write<'a>(&'a mut self, bytes: &'a [u8]) -> (BorrowedFd<'a>, &'a [u8]) {
+        match self {
+            Self::Plain(socket) => (Socket::as_fd(socket), bytes),
+            Self::Tls(secured) => {
+                if secured.accepted == 0 {
+                    secured.accepted = secured.session.write(bytes);
+                }
+                (secured.socket.as_fd(), secured.session.outgoing())
+            }
+        }
+    }
+
+    /// Reports that the socket has accepted `sent` bytes. Returns how many of the caller's bytes are written. The next write must
+    /// have the other ones.
+    pub fn end_write(&mut self, sent: usize) -> usize {
+        let Self::Tls(secured) = self else { return sent };
+        secured.session.sent(sent);
+        0
     }
 
     pub const fn is_secure(&self) -> bool {

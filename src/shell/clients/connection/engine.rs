@@ -10,10 +10,13 @@
 //! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
 //! 4. Connections without unprocessed data have no buffers.
 //! 5. While connections are closed for lack of memory, none is served, because serving can take memory faster.
+//! 6. Connections that are ready together receive their first bytes in one batch. Their short outputs are sent in one, before
+//!    other tasks run.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -35,6 +38,7 @@ use crate::shell::clients::transport::http2::{self, Http2State};
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::clients::transport::{Opening, Progress, http1};
 use crate::shell::host::ending::die;
+use crate::shell::host::ring::batch::{SOCKETS_MAX, SocketRing};
 use crate::shell::host::{clock, executor};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::memory::eviction;
@@ -61,8 +65,12 @@ const BYTES_PER_CHECK: usize = 4 << 10;
 const READS_MAX: usize = 4;
 /// Size of the buffer for received data. It can contain many pipelined requests.
 const READ_BYTES: usize = 64 << 10;
+/// The part of that buffer for each connection of a batch.
+const BATCHED_READ_BYTES: usize = READ_BYTES / SOCKETS_MAX;
 /// A larger output buffer is freed after use.
 const OUTPUT_KEPT: usize = 256 << 10;
+/// Longer output is sent at once, because its bytes cost more than the system call.
+const BATCHED_BYTES_MAX: usize = 8 << 10;
 /// Approximate memory of a connection without buffers and calls.
 pub const CONNECTION_BYTES: usize = 3 << 10;
 /// While connections are evicted, a connection that ends with more data in its socket is reset.
@@ -77,6 +85,26 @@ pub type Serving = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 struct Buffers {
     input: Vec<u8>,
     out: Vec<u8>,
+    /// Served connections whose output is sent together, after which they wait.
+    #[expect(clippy::vec_box, reason = "the connections return to their slots")]
+    batch: Vec<Box<Connection>>,
+    ring: SocketRing,
+}
+
+impl Buffers {
+    /// Whether a connection's output should wait for that of others.
+    fn is_for_batch(&self, out: &[u8]) -> bool {
+        let has_others = !self.batch.is_empty() || ready::len() > 0;
+        has_others && self.ring.is_available() && (1..=BATCHED_BYTES_MAX).contains(&out.len())
+    }
+
+    /// Keeps an output buffer for the next connection, unless the current one is larger.
+    fn reuse(&mut self, mut out: Vec<u8>) {
+        if (self.out.capacity()..=OUTPUT_KEPT).contains(&out.capacity()) {
+            out.clear();
+            self.out = out;
+        }
+    }
 }
 
 /// How a connection continues when its output was sent.
@@ -119,7 +147,7 @@ impl Connection {
 
     /// Reads and processes input, and processes results. The output must be sent after that.
     fn process(&mut self, front: &'static Frontend, buffers: &mut Buffers) -> io::Result<Next> {
-        if !self.out.is_empty() && !self.send(front)? {
+        if !self.out.is_empty() && !self.send(front, 0)? {
             return Ok(Next::Wait);
         }
         if self.is_closing {
@@ -241,10 +269,11 @@ impl Connection {
         self.follow(progress)
     }
 
-    /// Sends the output. Returns false if the socket hasn't accepted everything.
-    fn send(&mut self, front: &Frontend) -> io::Result<bool> {
+    /// Sends the output, of which a batch has just sent `batched` bytes. Returns false if the socket hasn't accepted everything.
+    fn send(&mut self, front: &Frontend, batched: usize) -> io::Result<bool> {
         let mut context = Context::from_waker(&self.waker);
         let (conn, before) = (&self.entry.conn, self.sent);
+        self.sent += batched;
         let mut is_blocked = false;
         while self.sent < self.out.len() && !is_blocked {
             match Pin::new(&mut self.stream).poll_write(&mut context, &self.out[self.sent..]) {
@@ -353,12 +382,17 @@ impl Engine {
             share.begin_round(self.front.member.disk.appended_bytes());
             let (mut begun, mut cost) = (self.begin_iteration(), 0);
             // Connections that are added meanwhile are served in the next iteration.
-            for _ in 0..ready::len() {
+            let count = ready::len();
+            for served in 0..count {
+                if served % SOCKETS_MAX == 0 {
+                    self.send_batch(&mut buffers);
+                    self.receive_batch(SOCKETS_MAX.min(count - served), &mut buffers);
+                }
                 cost += ready::next().map_or(0, |slot| self.serve(slot, &mut buffers, &mut share));
                 if cost >= PER_CHECK {
                     cost = 0;
                     if begun.elapsed() > ITERATION_MAX {
-                        self.end_iteration(begun).await;
+                        self.end_iteration(begun, &mut buffers).await;
                         if eviction_due.take() {
                             self.evict().await;
                         }
@@ -367,7 +401,7 @@ impl Engine {
                 }
             }
             // The node processes the new requests before connections are served again.
-            self.end_iteration(begun).await;
+            self.end_iteration(begun, &mut buffers).await;
         }
     }
 
@@ -397,7 +431,9 @@ impl Engine {
     }
 
     /// Lets other tasks run.
-    async fn end_iteration(&self, begun: Instant) {
+    async fn end_iteration(&self, begun: Instant, buffers: &mut Buffers) {
+        self.send_batch(buffers);
+
         let now = clock::monotonic();
         self.front.member.metrics.step(LoopStep::Request, now - begun);
         self.front.member.memory.process.check_if_due(now);
@@ -417,11 +453,15 @@ impl Engine {
                 let next = connection.process(self.front, buffers);
                 let added = connection.out.len();
                 length += added;
-                let next = next.and_then(|next| Ok((next, connection.send(self.front)?)));
+                if matches!(next, Ok(Next::Wait)) && buffers.is_for_batch(&connection.out) {
+                    return (connection, None, length);
+                }
+
+                let next = next.and_then(|next| Ok((next, connection.send(self.front, 0)?)));
                 let has_events =
                     matches!(next, Ok((Next::Continue, true))) && !connection.session.calls.watching.ready.is_empty();
                 if !has_events || !share.continues(length, added) && self.front.now.get().elapsed() > CATCH_UP_MAX {
-                    return (connection, next, length);
+                    return (connection, Some(next), length);
                 }
             }
         }));
@@ -430,6 +470,63 @@ impl Engine {
             return 1;
         };
 
+        if let Some(next) = next {
+            self.proceed(connection, next, buffers);
+        } else {
+            let copy = connection.out.clone();
+            buffers.reuse(std::mem::replace(&mut connection.out, copy));
+            buffers.batch.push(connection);
+        }
+        1 + length / BYTES_PER_CHECK
+    }
+
+    /// Receives for those of the next `count` connections that will read.
+    fn receive_batch(&self, count: usize, buffers: &mut Buffers) {
+        if count < 2 || !buffers.ring.is_available() {
+            return;
+        }
+
+        // A reused slot can be in the list twice.
+        let mut slots = ready::first(count);
+        slots.sort_unstable();
+        slots.dedup();
+        let connections = self.connections.borrow();
+        let sockets: Vec<_> = slots
+            .into_iter()
+            .filter_map(|slot| connections.get(slot as usize)?.as_deref())
+            .filter(|connection| connection.reads && connection.out.is_empty() && !connection.is_closing)
+            .map(|connection| connection.stream.socket())
+            .filter(|socket| socket.may_receive_ahead())
+            .collect();
+
+        buffers.input.resize(READ_BYTES, 0);
+        let parts = buffers.input.chunks_mut(BATCHED_READ_BYTES);
+        let lengths = buffers.ring.receive(sockets.iter().map(|socket| socket.as_fd()).zip(parts));
+        for ((socket, part), length) in sockets.iter().zip(buffers.input.chunks(BATCHED_READ_BYTES)).zip(lengths) {
+            socket.add_received(&part[..length], part.len());
+        }
+    }
+
+    fn send_batch(&self, buffers: &mut Buffers) {
+        if buffers.batch.is_empty() {
+            return;
+        }
+
+        let mut batch = std::mem::take(&mut buffers.batch);
+        let sends =
+            batch.iter_mut().map(|connection| connection.stream.begin_write(&connection.out[connection.sent..]));
+        let results = buffers.ring.send(sends);
+
+        for (mut connection, sent) in batch.drain(..).zip(results) {
+            let batched = connection.stream.end_write(sent);
+            let next = connection.send(self.front, batched).map(|is_sent| (Next::Wait, is_sent));
+            self.proceed(connection, next, buffers);
+        }
+        buffers.batch = batch;
+    }
+
+    /// Closes a served connection, or returns it to its slot. `next` also tells whether all output was sent.
+    fn proceed(&self, mut connection: Box<Connection>, next: io::Result<(Next, bool)>, buffers: &mut Buffers) {
         match next {
             Err(error) => self.fail(*connection, &error),
             Ok((Next::Member(opening), _)) => self.pass_to_member(*connection, opening),
@@ -438,18 +535,15 @@ impl Engine {
             Ok((Next::Close, true)) => self.close(*connection, true),
             Ok((next, is_sent)) => {
                 if is_sent {
-                    buffers.out = std::mem::take(&mut connection.out);
-                    if buffers.out.capacity() > OUTPUT_KEPT {
-                        buffers.out = Vec::new();
-                    }
+                    buffers.reuse(std::mem::take(&mut connection.out));
                     if let Next::Continue = next {
                         connection.waker.wake_by_ref();
                     }
                 }
-                self.connections.borrow_mut()[slot as usize] = Some(connection);
+                let slot = connection.entry.conn.id().0 as usize;
+                self.connections.borrow_mut()[slot] = Some(connection);
             }
         }
-        1 + length / BYTES_PER_CHECK
     }
 
     /// Closes a connection after an error.

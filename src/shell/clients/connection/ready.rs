@@ -74,6 +74,11 @@ pub fn len() -> usize {
     READY.with(|ready| ready.slots.borrow().len())
 }
 
+/// The slots of the first connections in the list.
+pub fn first(count: usize) -> Vec<u32> {
+    READY.with(|ready| ready.slots.borrow().iter().take(count).copied().collect())
+}
+
 /// Removes the first connection from the list, and returns its slot.
 pub fn next() -> Option<u32> {
     READY.with(|ready| ready.slots.borrow_mut().pop_front())

@@ -31,8 +31,8 @@ pub fn choose(requested: Option<RingKind>) -> &'static (RingKind, Option<RingRej
 
 /// Logs once that io_uring can't be used.
 pub fn warn_of_threads(cause: impl Display) {
-    let effect = "threads read and write the disk instead, which is a few percent slower. `ringd --print-seccomp` prints a \
-                  container profile that allows io_uring, and `--ringd-ring epoll` avoids this warning";
+    let effect = "threads read and write the disk instead, and busy clients need more CPU time. `ringd --print-seccomp` \
+                  prints a container profile that allows io_uring, and `--ringd-ring epoll` avoids this warning";
     fallback::warn("no io_uring here", cause, effect);
 }
 

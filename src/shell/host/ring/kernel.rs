@@ -125,22 +125,12 @@ impl Kernel {
             .submit(&[entry(&write.write).flags(Flags::IO_LINK).user_data(WRITE), entry(&write.sync).user_data(SYNC)]);
     }
 
-    /// Returns whether the kernel has taken all entries in one call. It may take fewer if it lacks memory.
+    /// See [`submit_all`].
     fn submit(&mut self, entries: &[Entry]) -> bool {
         // SAFETY: `Operation::new` guarantees that the buffers are valid until the operation completes.
         let pushed = unsafe { self.ring.submission().push_multiple(entries) };
         pushed.expect("the ring has an entry for each operation in progress");
-
-        let mut is_whole = true;
-        while !self.ring.submission().is_empty() {
-            is_whole &= self.ring.submission().len() == entries.len();
-            let Err(error) = self.ring.submit() else { continue };
-            // A signal, or a lack of kernel memory. The entries stay in the queue, so the call is repeated.
-            let is_temporary = matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY));
-            assert!(is_temporary, "io_uring rejects operations that it has accepted before: {error}");
-            sched_yield();
-        }
-        is_whole
+        submit_all(&mut self.ring)
     }
 
     /// Takes the identifier and the result of a completed operation.
@@ -168,6 +158,20 @@ impl Kernel {
         }
         None
     }
+}
+
+/// Submits the queued entries. Returns whether the kernel has taken all of them in one call. It may take fewer if it lacks memory.
+pub(super) fn submit_all(ring: &mut IoUring) -> bool {
+    let (count, mut is_whole) = (ring.submission().len(), true);
+    while !ring.submission().is_empty() {
+        is_whole &= ring.submission().len() == count;
+        let Err(error) = ring.submit() else { continue };
+        // A signal, or a lack of kernel memory. The entries stay in the queue, so the call is repeated.
+        let is_temporary = matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY));
+        assert!(is_temporary, "io_uring rejects operations that it has accepted before: {error}");
+        sched_yield();
+    }
+    is_whole
 }
 
 /// Converts a disk operation to a submission queue entry.
