@@ -17,13 +17,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use ringd_storage::ids::Revision;
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::detached::{ValueLocation, is_detached};
 use ringd_storage::payload::item_class::ItemClass;
-use ringd_storage::payload::v3::split_version_key;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 
 use super::loading::{Batch, Loader};
@@ -98,15 +96,6 @@ enum LayerState {
 struct LongItem {
     key: Vec<u8>,
     item: Vec<u8>,
-    /// The position of the same v3 key's next version, if the file has one.
-    next: Option<(Revision, u32)>,
-}
-
-/// The unread part of a file.
-struct Rest<F: StoredFile> {
-    items: Merged<F>,
-    /// The last item that was read, if it has a long value. It waits for its [`LongItem::next`].
-    last: Option<LongItem>,
 }
 
 /// The work in progress.
@@ -120,7 +109,7 @@ enum Stage<F: StoredFile> {
         result: LayerState,
         batch: std::vec::IntoIter<LongItem>,
         /// `None` while a job reads the next batch, and at the end of the file.
-        rest: Option<Box<Rest<F>>>,
+        rest: Option<Box<Merged<F>>>,
     },
     /// Values that only replaced files contain return to the memory.
     Keeping {
@@ -146,7 +135,7 @@ pub struct ReadJob<M: Medium>(Task<M>);
 
 enum Task<M: Medium> {
     Open { medium: M, marker: SnapshotMarker, number: u32, value_bytes_min: usize },
-    Items(Box<Rest<M::File>>),
+    Items(Box<Merged<M::File>>),
     Values(Vec<(M::File, ValueLocation)>),
     Batch(Vec<KeyValue>, BTreeMap<u32, M::File>),
 }
@@ -155,9 +144,9 @@ enum Task<M: Medium> {
 pub struct ReadResult<F: StoredFile>(Result<Found<F>, SnapshotError>);
 
 enum Found<F: StoredFile> {
-    File(OpenFile<F>, Box<Rest<F>>),
+    File(OpenFile<F>, Box<Merged<F>>),
     /// The next items, and the rest of the file if there is one.
-    Items(Vec<LongItem>, Option<Box<Rest<F>>>),
+    Items(Vec<LongItem>, Option<Box<Merged<F>>>),
     Values(Vec<Option<Vec<u8>>>),
     Batch(Batch),
 }
@@ -178,7 +167,7 @@ impl<M: Medium> ReadJob<M> {
                 LayerReader::open(&medium, &snapshot_name(marker)).and_then(|layer| {
                     let file = OpenFile::new(&layer);
                     let items = SnapshotReader::alone(layer).items_with_locations(number, value_bytes_min)?;
-                    Ok(Found::File(file, Box::new(Rest { items, last: None })))
+                    Ok(Found::File(file, Box::new(items)))
                 })
             }
             Task::Items(items) => read_items(items),
@@ -191,28 +180,16 @@ impl<M: Medium> ReadJob<M> {
 }
 
 /// Reads the next keys with long values.
-fn read_items<F: StoredFile>(mut rest: Box<Rest<F>>) -> Result<Found<F>, SnapshotError> {
+fn read_items<F: StoredFile>(mut rest: Box<Merged<F>>) -> Result<Found<F>, SnapshotError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES {
-        let found = rest.items.next()?;
-        if let Some(last) = rest.last.take() {
-            bytes += last.key.len() + last.item.len();
-            batch.push(LongItem { next: found.and_then(|(key, _)| later_position(&last.key, key)), ..last });
-        }
-
-        let Some((key, item)) = found else { return Ok(Found::Items(batch, None)) };
+        let Some((key, item)) = rest.next()? else { return Ok(Found::Items(batch, None)) };
         if is_detached(item) && key.first() != Some(&(ItemClass::Event as u8)) {
-            rest.last = Some(LongItem { key: key.to_vec(), item: item.to_vec(), next: None });
+            bytes += key.len() + item.len();
+            batch.push(LongItem { key: key.to_vec(), item: item.to_vec() });
         }
     }
     Ok(Found::Items(batch, Some(rest)))
-}
-
-/// The revision and the number of the change in `later`, if both are keys of items for versions of the same v3 key.
-pub(crate) fn later_position(key: &[u8], later: &[u8]) -> Option<(Revision, u32)> {
-    let ((prefix, _), (later_prefix, revision)) = (split_version_key(key)?, split_version_key(later)?);
-    let is_same_key = prefix.first() == Some(&(ItemClass::KeyVersion as u8)) && prefix == later_prefix;
-    later.last_chunk().filter(|_| is_same_key).map(|sub| (revision, u32::from_be_bytes(*sub)))
 }
 
 pub struct SnapshotFiles<M: Medium> {
@@ -477,11 +454,8 @@ impl<M: Medium> SnapshotFiles<M> {
                 *result = LayerState::Cached;
             }
 
-            for LongItem { key, item, next } in batch.take(SLICE_ITEMS) {
-                match next {
-                    Some(_) => node.mvcc_mut().place_before(&item, next, &older, frees_memory),
-                    None => node.place_value(&key, &item, &older, frees_memory),
-                }
+            for LongItem { key, item } in batch.take(SLICE_ITEMS) {
+                node.place_value(&key, &item, &older, frees_memory);
             }
         } else if let Some(rest) = rest.take() {
             return Step::Read(ReadJob(Task::Items(rest)));

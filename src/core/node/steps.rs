@@ -122,7 +122,8 @@ impl Node {
                 self.shared.machine.store.place(path, item, older, frees_memory);
             }
             Some((&class, _)) if class == ItemClass::KeyVersion as u8 => {
-                self.shared.machine.mvcc.place(item, older, frees_memory);
+                let sub = key.last_chunk().copied().map(u32::from_be_bytes);
+                self.shared.machine.mvcc.place_change(item, sub, older, frees_memory);
             }
             _ => {}
         }

@@ -32,7 +32,7 @@ use super::holds::{Hold, Holder};
 use super::key_value::Parts;
 use super::lease::LeaseChanges;
 use super::needed::NeededValues;
-use super::versions::{NONE, Versions};
+use super::versions::{NONE, Versions, end_of};
 use crate::step::Step;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
@@ -325,7 +325,7 @@ impl Export {
                 return false;
             }
             steps -= 1;
-            if let Some(id) = store.versions.visible_id(head, self.compacted)
+            if let Some(id) = store.versions.visible_before(head, end_of(self.compacted), &mut steps)
                 && store.versions[id].revision < self.first_whole
             {
                 let version = &store.versions[id];

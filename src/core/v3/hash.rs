@@ -17,7 +17,7 @@ use super::key_value::Parts;
 use super::known_hashes::KeySpaceHash;
 use super::needed::NeededValues;
 use super::response::Rejection;
-use super::versions::NONE;
+use super::versions::{NONE, end_of};
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
 const SLICE: usize = if cfg!(test) { 3 } else { 1024 };
@@ -197,9 +197,9 @@ impl HashReader {
                 return false;
             }
             *steps -= 1;
-            let now = versions.visible_id(head, self.found.upto);
+            let now = versions.visible_before(head, end_of(self.found.upto), steps);
             self.has_keys |= now.is_some();
-            if let Some(id) = versions.visible_id(head, self.found.compacted) {
+            if let Some(id) = versions.visible_before(head, end_of(self.found.compacted), steps) {
                 self.remaining.push(Reverse((versions[id].revision, versions[id].sub(), id, now == Some(id))));
             }
             true

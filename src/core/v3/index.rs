@@ -18,7 +18,7 @@ use foldhash::fast::FixedState;
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 
-use super::versions::Versions;
+use super::versions::{Position, Versions, end_of};
 use crate::step::Step;
 
 /// Maximum number of keys per leaf. Smaller in tests, which have few keys.
@@ -44,6 +44,11 @@ impl Summary {
         let version = &versions[head];
         let bytes = if version.is_deleted() { 0 } else { version.kv.content_bytes() };
         Self { live: u64::from(!version.is_deleted()), bytes, newest: version.revision }
+    }
+
+    /// Whether `live` is also the number of keys before the position `seen`.
+    fn has_count_of(&self, seen: Position) -> bool {
+        end_of(self.newest) <= seen
     }
 
     fn with(self, other: Self) -> Self {
@@ -407,14 +412,14 @@ impl Index {
         (group + 1 < self.groups.len()).then_some(KeyPosition { group: group + 1, leaf: 0, at: 0 })
     }
 
-    /// Counts the keys of a range at `revision`. If `budget` runs out, also returns the key at which to continue. A group or a
-    /// leaf that lies completely in the range and hasn't changed since `revision` has a cost of 1, and so has each key of other
-    /// leaves.
+    /// Counts the keys that a range had before the position `seen`. If `budget` runs out, also returns the key at which to
+    /// continue. A group or a leaf that lies completely in the range and hasn't changed since then has a cost of 1. Each key of
+    /// other leaves has a cost of at least 1.
     pub(super) fn count_some<'v>(
         &self,
         versions: &'v Versions,
         range: &KeyRange<'_>,
-        revision: Revision,
+        seen: Position,
         budget: &mut usize,
     ) -> (u64, Option<&'v [u8]>) {
         // If no key follows the range, its end doesn't matter.
@@ -433,12 +438,12 @@ impl Index {
 
             let mut cost = 1;
             if (position.leaf, position.at) == (0, 0)
-                && group.summary.newest <= revision
+                && group.summary.has_count_of(seen)
                 && end.is_none_or(|end| end.group > position.group)
             {
                 count += group.summary.live;
                 at = self.next_group(position.group);
-            } else if position.at == 0 && leaf.summary.newest <= revision && behind((position.group, position.leaf)) {
+            } else if position.at == 0 && leaf.summary.has_count_of(seen) && behind((position.group, position.leaf)) {
                 count += leaf.summary.live;
                 at = self.next_leaf(position);
             } else {
@@ -446,7 +451,7 @@ impl Index {
                     if behind((position.group, position.leaf)) { leaf.len } else { end.map_or(leaf.len, |end| end.at) };
                 let heads = leaf.heads[position.at..last].iter();
                 cost = heads.len();
-                count += heads.filter(|&&head| versions.visible(head, revision).is_some()).count() as u64;
+                count += heads.filter(|&&head| versions.visible_before(head, seen, budget).is_some()).count() as u64;
                 at = self.next_leaf(position).filter(|_| last == leaf.len);
             }
             *budget = budget.saturating_sub(cost);

@@ -6,7 +6,7 @@
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `pinned` | long ranges that are read while their response is sent |
 //! | `queues` | the keys of locks and elections in the order of their creation |
-//! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
+//! | `index`, `versions`, `shortcuts`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
 //! | `lease`, `leased_keys`, `watch`, `backlog`, `intervals` | leases and watchers |
@@ -64,6 +64,7 @@ mod record;
 #[doc(hidden)]
 pub mod request;
 mod response;
+mod shortcuts;
 #[cfg(test)]
 pub(super) mod snapshot_files;
 #[cfg(test)]
@@ -232,7 +233,7 @@ impl Mvcc {
             swept: 0,
             intact: Revision::ZERO,
             index: Index::new(hash_seed),
-            versions: Versions::new(),
+            versions: Versions::new(hash_seed),
             leases: Leases::default(),
             auth: AuthStore::default(),
             watchers: KeyWatchers::new(hash_seed),

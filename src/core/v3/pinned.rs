@@ -139,8 +139,8 @@ impl Mvcc {
             return false;
         }
 
-        let (revision, mut left) = (Reading::new(query, now).revision, COUNTING_MAX);
-        let (count, rest) = self.index.count_some(&self.versions, &query.range, revision, &mut left);
+        let (end, mut left) = (Reading::new(query, now).end(), COUNTING_MAX);
+        let (count, rest) = self.index.count_some(&self.versions, &query.range, end, &mut left);
         *budget = budget.saturating_sub(COUNTING_MAX - left);
         rest.is_some() || count > keys_max.max(1) as u64
     }

@@ -1,7 +1,7 @@
 //! Moves values between memory and snapshot files.
 //!
 //! After a snapshot is durable, the file contains the same values as the memory. The caller passes all versions in the file to
-//! [`Mvcc::place`], which replaces values in memory by their locations: those that a later version in the file has replaced, or
+//! [`Mvcc::place`], which replaces values in memory by their locations: those that a later version has replaced, or
 //! all if memory is short. After a merge of snapshot files, locations in the old files are replaced in the same way, because
 //! the old files are deleted.
 //!
@@ -14,7 +14,7 @@ use ringd_storage::payload::v3::KeyRange;
 
 use super::Mvcc;
 use super::key_value::KeyValue;
-use super::versions::DELETION_BYTES;
+use super::versions::{DELETION_BYTES, NONE, end_of};
 
 /// Maximum number of slots that [`Mvcc::versions_on_disk`] visits, which takes less than 100 µs.
 const SLOTS_MAX: u32 = 4096;
@@ -45,54 +45,43 @@ impl Mvcc {
     /// one of the `older` files, the new location replaces the old one. If the value is in memory, the location replaces
     /// the value only if `frees_memory` is set, and if the next snapshot doesn't have to contain the value.
     pub fn place(&mut self, version: &[u8], older: &[u32], frees_memory: bool) {
-        self.place_before(version, None, older, frees_memory);
+        self.place_change(version, None, older, frees_memory);
     }
 
-    /// Like [`Self::place`]. `next` is the revision and the number of the change of the key's next version in the file. If there is
-    /// one, the value also leaves the memory without `frees_memory`, unless a watcher or a read in progress still needs it.
-    pub(crate) fn place_before(
-        &mut self,
-        version: &[u8],
-        next: Option<(Revision, u32)>,
-        older: &[u32],
-        frees_memory: bool,
-    ) {
+    /// Like [`Self::place`]. `sub` is the number of the version's change in its revision, which can change a key twice. A value
+    /// that was replaced also leaves the memory without `frees_memory`, unless a watcher or a read in progress still needs it.
+    pub(crate) fn place_change(&mut self, version: &[u8], sub: Option<u32>, older: &[u32], frees_memory: bool) {
         let Some(kv) = KeyValue::read(version, &mut self.scratch) else { return };
         if kv.is_in_memory() {
             return;
         }
+        let Some((id, newer)) = self.find_version(kv.key(), kv.parts().mod_revision, sub) else { return };
 
-        // A search from the newest version would take quadratic time for a key with many versions.
-        let revision = kv.parts().mod_revision;
-        let found = match next {
-            Some(next) => self.version_before(next, revision),
-            None => self.version_at(kv.key(), revision),
-        };
-        let Some(id) = found else { return };
-
-        let is_past = |(replaced_at, _)| self.versions.holds.oldest().is_none_or(|held| replaced_at <= held);
+        let is_past =
+            |newer: u32| self.versions.holds.oldest().is_none_or(|held| self.versions[newer].revision <= held);
         let is_replaced = match self.versions[id].kv.location() {
             Some(old) => older.contains(&old.file),
-            None => (frees_memory || next.is_some_and(is_past)) && !self.unsaved.contains(id),
+            None => (frees_memory || newer != NONE && is_past(newer)) && !self.unsaved.contains(id),
         };
         if is_replaced {
             self.versions.replace(id, kv);
         }
     }
 
-    /// Like [`Self::version_at`], for the key whose later version has the position `next`. When that version leaves the log, the
-    /// earlier ones have been freed.
-    fn version_before(&self, next: (Revision, u32), revision: Revision) -> Option<u32> {
-        let Self { versions, .. } = self;
-        let number = Some(versions.log_number(next)).filter(|number| *number < versions.log_end())?;
-        let later = Some(&versions[versions.logged(number)]).filter(|later| later.position() == next)?;
-        versions.visible_id(later.older, revision).filter(|id| versions[*id].revision == revision)
+    /// The slot of a key's version with exactly this revision, unless that version is a deletion, and the slot of the next version
+    /// or [`NONE`]. Without `sub`, this is the last change of the key in the revision.
+    fn find_version(&self, key: &[u8], revision: Revision, sub: Option<u32>) -> Option<(u32, u32)> {
+        let head = self.index.head(self.index.find(&self.versions, key)?);
+        let end = sub.map_or(end_of(revision), |sub| (revision, sub.saturating_add(1)));
+        let (id, newer) = self.versions.search(head, end, &mut 0);
+
+        let version = (id != NONE).then(|| &self.versions[id])?;
+        let is_found = version.revision == revision && sub.is_none_or(|sub| sub == version.sub());
+        (is_found && !version.is_deleted()).then_some((id, newer))
     }
 
-    /// The slot of a key's version with exactly this revision, unless that version is a deletion.
     fn version_at(&self, key: &[u8], revision: Revision) -> Option<u32> {
-        let head = self.index.head(self.index.find(&self.versions, key)?);
-        self.versions.visible_id(head, revision).filter(|id| self.versions[*id].revision == revision)
+        self.find_version(key, revision, None).map(|(id, _)| id)
     }
 
     /// A key's version with exactly this revision, unless that version is a deletion.

@@ -12,6 +12,7 @@ use super::index::eight_bytes;
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
 use super::response::{Body, RangeResult, Response};
+use super::versions::{Position, end_of};
 use crate::step::Step;
 
 /// Maximum cost of a step, which corresponds to about a millisecond. Reading a key has a cost of 1.
@@ -125,6 +126,11 @@ impl Reading {
             result: RangeResult::default(),
             taken: 0,
         }
+    }
+
+    /// The read sees the changes before this position.
+    pub(super) fn end(&self) -> Position {
+        self.changes_seen.map_or(end_of(self.revision), |changes| (self.revision, changes))
     }
 
     /// Frees up to `keys_max` keys of the result, and as many of [`Reading::sorted`].

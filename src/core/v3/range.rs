@@ -14,7 +14,7 @@ use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
 use super::queues::{Lookup, SCANNED_KEYS_MIN, is_queue_query};
 use super::response::{Body, RangeResult, Rejection, Response};
-use super::versions::NONE;
+use super::versions::{NONE, Position, end_of};
 use crate::step::Step;
 
 /// A range request that is executed in slices.
@@ -121,8 +121,14 @@ impl Mvcc {
     /// The version of a key at `revision`, or `None` if the key didn't exist then.
     #[inline]
     pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
-        let position = self.index.find(&self.versions, key)?;
-        self.versions.visible(self.index.head(position), revision).map(|version| &version.kv)
+        self.get_before(key, end_of(revision), &mut 0)
+    }
+
+    /// Like [`Self::get`], for the changes before `end`. Subtracts the cost of the search for an old version from `budget`.
+    #[inline]
+    pub(super) fn get_before(&self, key: &[u8], end: Position, budget: &mut usize) -> Option<&KeyValue> {
+        let head = self.index.head(self.index.find(&self.versions, key)?);
+        self.versions.visible_before(head, end, budget).map(|id| &self.versions[id].kv)
     }
 
     /// The revisions of the stored versions of a key, including its deletions. The newest one comes first.
@@ -221,7 +227,7 @@ impl Mvcc {
     ) -> Step {
         if query.range.is_one() {
             *budget = budget.saturating_sub(1);
-            let found = self.get(query.range.key, reading.revision);
+            let found = self.get_before(query.range.key, reading.end(), budget);
             reading.result.count = found.is_some().into();
             let found = found.filter(|kv| !query.count_only && passes(query, kv));
             reading.result.kvs.extend(found.map(|kv| returned(query, kv.clone())));
@@ -259,7 +265,8 @@ impl Mvcc {
         needed: &mut NeededValues,
         budget: &mut usize,
     ) -> Step {
-        let Reading { revision, changes_seen, from, sorted, copied_bytes, result, taken, .. } = reading;
+        let end = reading.end();
+        let Reading { from, sorted, copied_bytes, result, taken, .. } = reading;
         let (limit, is_in_order) = (limit(query) - *taken, is_in_order(query));
         let budget_before = *budget;
         let next = self.walk(&rest(query, from), |head| {
@@ -268,7 +275,8 @@ impl Mvcc {
                 return false;
             }
             *budget -= 1;
-            let Some(version) = self.versions.visible_after(head, *revision, *changes_seen) else { return true };
+            let Some(id) = self.versions.visible_before(head, end, budget) else { return true };
+            let version = &self.versions[id];
             if !passes(query, &version.kv) {
                 result.count += 1;
                 return true;
@@ -300,9 +308,9 @@ impl Mvcc {
             return Step::Done;
         };
         if from.is_empty() && !is_enough && is_in_order {
-            // Allocated at once, to avoid copying during growth.
-            let mut unlimited = usize::MAX;
-            let (all, _) = self.index.count_some(&self.versions, &query.range, self.revision, &mut unlimited);
+            // Allocated at once, to avoid copying during growth. Only the newest keys can be counted without slices.
+            let (newest, mut unlimited) = (end_of(Revision::new(u64::MAX)), usize::MAX);
+            let (all, _) = self.index.count_some(&self.versions, &query.range, newest, &mut unlimited);
             result.kvs.reserve_exact((all as usize).min(limit.saturating_add(1)).saturating_sub(result.kvs.len()));
         }
 
@@ -315,19 +323,7 @@ impl Mvcc {
 
     fn count_some(&self, query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> Step {
         let range = rest(query, &reading.from);
-        let (count, next) = if reading.changes_seen.is_none() {
-            self.index.count_some(&self.versions, &range, reading.revision, budget)
-        } else {
-            // The index knows only the counts of whole revisions.
-            let mut count = 0;
-            let next = self.walk(&range, |head| {
-                let Some(left) = budget.checked_sub(1) else { return false };
-                *budget = left;
-                count += u64::from(self.versions.visible_after(head, reading.revision, reading.changes_seen).is_some());
-                true
-            });
-            (count, next)
-        };
+        let (count, next) = self.index.count_some(&self.versions, &range, reading.end(), budget);
         reading.result.count += count;
         let next = next.map(<[u8]>::to_vec);
         match next {

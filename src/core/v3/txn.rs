@@ -13,6 +13,7 @@ use super::key_value::{KeyValue, Parts};
 use super::needed::NeededValues;
 use super::progress::{Comparing, Deleting, OpenTxn, PartialOperation, Reading, RunningTxn};
 use super::response::{Body, RangeResult, Rejection, Response};
+use super::versions::end_of;
 use crate::step::Step;
 
 /// Number of comparisons and operations that a transaction without nested ones has at most by default.
@@ -271,7 +272,7 @@ impl Mvcc {
         let mut all = true;
         if compare.range.is_one() {
             *budget = budget.checked_sub(1)?;
-            if let Some(kv) = self.get(compare.range.key, now) {
+            if let Some(kv) = self.get_before(compare.range.key, end_of(now), budget) {
                 return compares_version(compare, kv, needed);
             }
         } else {
@@ -281,8 +282,8 @@ impl Mvcc {
                     return false;
                 }
                 *budget -= 1;
-                if let Some(version) = self.versions.visible(head, now) {
-                    let Some(holds) = compares_version(compare, &version.kv, needed) else { return false };
+                if let Some(id) = self.versions.visible_before(head, end_of(now), budget) {
+                    let Some(holds) = compares_version(compare, &self.versions[id].kv, needed) else { return false };
                     (*found, all) = (true, holds);
                 }
                 true

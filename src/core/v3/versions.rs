@@ -1,7 +1,7 @@
 //! All readable versions of all keys, and a log of versions sorted by revision.
 //!
 //! Each version is linked to the previous version of the same key. The index (`index.rs`) refers to the newest version of each
-//! key.
+//! key, and `shortcuts.rs` to some of the others.
 //!
 //! Invariants:
 //! 1. A version never changes, except that its link is cut when older versions are compacted, and that its value can
@@ -11,6 +11,7 @@
 //! 3. Growth never copies existing entries, because versions and log consist of chunks.
 //! 4. A deletion has no copy of its key, so that a member whose memory is full can delete all keys. The deletion uses the key
 //!    of the previous version.
+//! 5. The shortcuts contain exactly the sampled versions that have a previous version.
 
 use std::collections::VecDeque;
 
@@ -21,6 +22,7 @@ use super::files_in_use::FilesInUse;
 use super::holds::Holds;
 use super::key_value::ALLOCATION_BYTES;
 use super::key_value::KeyValue;
+use super::shortcuts::Shortcuts;
 use crate::collections::slab::Slab;
 use crate::step::Step;
 
@@ -29,7 +31,8 @@ pub(super) const NONE: u32 = u32::MAX;
 /// Number of log entries per chunk.
 const CHUNK: usize = 4096;
 const DELETED: u32 = 1 << 31;
-/// Memory of a version in addition to its [`KeyValue`]: its slot, and its entries in the index and the log.
+/// Memory of a version in addition to its [`KeyValue`]: its slot, its entry in the log, and its share of the index or the
+/// shortcuts.
 pub(super) const VERSION_OVERHEAD_BYTES: u64 = 48;
 /// The size of a version in etcd's database in addition to its message: the header of an element of a page, and the revision.
 const ETCD_OVERHEAD_BYTES: u64 = 16 + 17;
@@ -37,6 +40,18 @@ const ETCD_OVERHEAD_BYTES: u64 = 16 + 17;
 pub(super) const DELETION_BYTES: u64 = (size_of::<Version>() + size_of::<u32>()) as u64;
 /// A deletion takes over the bytes of a compacted version if these bytes exceed twice the key by at most this size.
 const REUSED_BYTES_MAX: usize = 200;
+/// Number of links that a search follows before it looks for a shortcut.
+const LINKS_BEFORE_SHORTCUT: usize = if cfg!(test) { 1 } else { 4 };
+/// Finding a shortcut takes about as long as following this many links.
+const SHORTCUT_COST: usize = if cfg!(test) { 1 } else { 4 };
+
+/// A revision, and the number of a change in that revision.
+pub(super) type Position = (Revision, u32);
+
+/// A position after all changes of `revision`, and before those of the next one.
+pub(super) const fn end_of(revision: Revision) -> Position {
+    (revision, u32::MAX)
+}
 
 /// A version of a key.
 pub(super) struct Version {
@@ -67,7 +82,7 @@ impl Version {
     }
 
     /// The order of versions in the log.
-    pub(super) const fn position(&self) -> (Revision, u32) {
+    pub(super) const fn position(&self) -> Position {
         (self.revision, self.sub())
     }
 
@@ -94,9 +109,16 @@ fn index_bytes(kv: &KeyValue) -> u64 {
     index_bytes_per_item(key_bytes, 2 * key_bytes)
 }
 
+#[inline]
+fn key_of(all: &Slab<Version>, id: u32) -> &[u8] {
+    let version = &all[id];
+    if version.borrows_key() { all[version.older].kv.key() } else { version.kv.key() }
+}
+
 pub(super) struct Versions {
     all: Slab<Version>,
     vacant: KeyValue,
+    shortcuts: Shortcuts,
     log: VecDeque<Vec<u32>>,
     /// The number of the first log entry. Numbers are never reused.
     first: u64,
@@ -118,11 +140,12 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(hash_seed: u64) -> Self {
         let vacant = KeyValue::vacant();
         Self {
             all: Slab::new(),
             vacant,
+            shortcuts: Shortcuts::new(hash_seed),
             log: VecDeque::new(),
             first: 0,
             skipped: 0,
@@ -169,8 +192,7 @@ impl Versions {
 
     #[inline]
     pub(super) fn key(&self, id: u32) -> &[u8] {
-        let version = &self.all[id];
-        if version.borrows_key() { self.all[version.older].kv.key() } else { version.kv.key() }
+        key_of(&self.all, id)
     }
 
     /// The version as it appears in events and snapshots.
@@ -210,7 +232,27 @@ impl Versions {
             self.compacted_deletion_bytes += self.weight(id);
             self.compacted_deletions += 1;
         }
+        if self.has_shortcut(id) {
+            self.shortcuts.insert(key_of(&self.all, id), self.all[id].position(), id);
+        }
         id
+    }
+
+    #[inline]
+    fn has_shortcut(&self, id: u32) -> bool {
+        self.all[id].older != NONE && self.shortcuts.is_sampled(self.all[id].position())
+    }
+
+    fn remove_shortcut(&mut self, id: u32) {
+        if self.has_shortcut(id) {
+            self.shortcuts.remove(key_of(&self.all, id), self.all[id].position(), id);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn assert_shortcuts(&self) {
+        let expected = (0..self.slots()).filter(|id| self.has_shortcut(*id));
+        assert_eq!(self.shortcuts.slots(), expected.collect(), "invariant 5");
     }
 
     /// Adds a deletion without a log entry. `older` is the last version of the key, and must not be a deletion.
@@ -231,6 +273,7 @@ impl Versions {
     /// Removes a version, and returns its [`Version::kv`]. A later version can get the same slot.
     pub(super) fn remove(&mut self, id: u32) -> KeyValue {
         let vacant = Version { kv: self.vacant.clone(), revision: Revision::ZERO, older: NONE, sub: 0 };
+        self.remove_shortcut(id);
         self.bytes -= self.weight(id);
         if self.all[id].is_compacted_deletion() {
             self.compacted_deletion_bytes -= self.weight(id);
@@ -248,6 +291,7 @@ impl Versions {
 
     /// Removes the previous version, if there is one.
     pub(super) fn remove_older(&mut self, id: u32) {
+        self.remove_shortcut(id);
         let older = std::mem::replace(&mut self.all[id].older, NONE);
         if older == NONE {
             return;
@@ -270,32 +314,42 @@ impl Versions {
     /// The newest version at `revision` of a key whose newest version is `head`, unless the key was deleted by then.
     #[inline]
     pub(super) fn visible(&self, head: u32, revision: Revision) -> Option<&Version> {
-        self.visible_id(head, revision).map(|id| &self.all[id])
+        self.visible_before(head, end_of(revision), &mut 0).map(|id| &self.all[id])
     }
 
-    /// Like [`Versions::visible`], but sees only the first `changes` of `revision`, if they are given.
+    /// Like [`Versions::visible`], but sees only the changes before `end`, and returns the slot. See [`Versions::search`] for
+    /// `budget`.
     #[inline]
-    pub(super) fn visible_after(&self, head: u32, revision: Revision, changes: Option<u32>) -> Option<&Version> {
-        let Some(changes) = changes else { return self.visible(head, revision) };
-        let mut id = head;
-        while id != NONE && self.all[id].position() >= (revision, changes) {
-            id = self.all[id].older;
-        }
-        self.visible(id, revision)
+    pub(super) fn visible_before(&self, head: u32, end: Position, budget: &mut usize) -> Option<u32> {
+        let (id, _) = self.search(head, end, budget);
+        (id != NONE && !self.all[id].is_deleted()).then_some(id)
     }
 
-    /// The slot of the version that [`Versions::visible`] returns.
+    /// The slots of a key's last version before `end` and of the version after it, each of which can be [`NONE`]. `head` is the
+    /// newest version of the key. Subtracts the cost from `budget`, which is 1 for each further version that is read.
     #[inline]
-    pub(super) fn visible_id(&self, head: u32, revision: Revision) -> Option<u32> {
-        let mut id = head;
-        while id != NONE {
-            let version = &self.all[id];
-            if version.revision <= revision {
-                return (!version.is_deleted()).then_some(id);
+    pub(super) fn search(&self, head: u32, end: Position, budget: &mut usize) -> (u32, u32) {
+        if self.all[head].position() < end { (head, NONE) } else { self.search_older(head, end, budget) }
+    }
+
+    fn search_older(&self, head: u32, end: Position, budget: &mut usize) -> (u32, u32) {
+        let (mut newer, mut cost) = (head, 0);
+        loop {
+            let id = self.all[newer].older;
+            cost += usize::from(id != NONE);
+            if id == NONE || self.all[id].position() < end {
+                *budget = budget.saturating_sub(cost);
+                return (id, newer);
             }
-            id = version.older;
+
+            newer = id;
+            if cost == LINKS_BEFORE_SHORTCUT {
+                let key = self.key(head);
+                let is_closer = |to: &u32| self.all[*to].position() < self.all[id].position() && self.key(*to) == key;
+                newer = self.shortcuts.first_from(key, end).filter(is_closer).unwrap_or(id);
+                cost += SHORTCUT_COST;
+            }
         }
-        None
     }
 
     /// Appends a version to the log. Returns the number of the log entry.
@@ -347,7 +401,7 @@ impl Versions {
     }
 
     /// The number of the first log entry with at least this [`Version::position`].
-    pub(super) fn log_number(&self, position: (Revision, u32)) -> u64 {
+    pub(super) fn log_number(&self, position: Position) -> u64 {
         let (mut low, mut high) = (self.first, self.end);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -367,7 +421,7 @@ impl Versions {
     /// Frees a part of the versions of a replaced key space.
     pub(super) fn free_step(&mut self) -> Step {
         self.log.pop_front();
-        self.all.free_step()
+        self.shortcuts.free_step().and_then(|| self.all.free_step())
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Range, SortOrder, SortTarget, Txn, Write};
 
+use super::super::versions::end_of;
 use super::super::{Body, Event, Mvcc, RangeResult, WatchRead, WatchRequest, WatcherId};
 use super::cases::{filled, nth_key};
-use super::model::{CONTEXT, Draw, apply};
+use super::model::{CONTEXT, Draw, apply, capture, load};
 
 const ALL: KeyRange<'static> = KeyRange { key: b"key", end: b"kez" };
 
@@ -177,4 +178,72 @@ fn a_large_transaction_is_decoded_only_a_few_times() {
         result = result.or_else(|| store.resume());
     }
     assert!(result.is_some_and(|result| result.is_ok()) && store.keys() == 0);
+}
+
+fn put(store: &mut Mvcc, number: u32) {
+    apply(store, &Write::Put(Put::new(&nth_key(number), b""))).unwrap();
+}
+
+fn delete(store: &mut Mvcc, number: u32) {
+    let key = nth_key(number);
+    apply(store, &Write::DeleteRange(DeleteRange { range: KeyRange::one(&key), prev_kv: false })).unwrap();
+}
+
+#[test]
+fn a_search_for_an_old_version_skips_the_newer_ones() {
+    let (mut store, key) = (Mvcc::new(1), nth_key(0));
+    // The revision of each change of the key, and whether it was a put.
+    let mut changes = Vec::new();
+
+    for round in 0..3 {
+        for number in 0..3000 {
+            let is_put = number % 3 < 2;
+            if is_put {
+                put(&mut store, 0)
+            } else {
+                delete(&mut store, 0)
+            }
+            changes.push((store.revision(), is_put));
+            put(&mut store, 1);
+        }
+
+        // Later versions reuse the slots of the compacted ones.
+        changes.drain(..1000);
+        apply(&mut store, &Write::Compact { revision: changes[0].0.get().cast_signed() }).unwrap();
+        while store.has_compacted() {
+            store.compact_some();
+        }
+        if round == 2 {
+            store = load(&capture(&mut store, &mut |_| {}));
+        }
+
+        store.versions.assert_shortcuts();
+        for &(revision, is_put) in &changes {
+            let mut budget = 40;
+            let found = store.get_before(&key, end_of(revision), &mut budget);
+            assert_eq!(found.map(|kv| kv.parts().mod_revision), is_put.then_some(revision));
+            assert!(budget > 0, "revision {revision}");
+        }
+    }
+}
+
+#[test]
+fn slices_count_the_search_for_old_versions() {
+    const KEYS: u32 = 50;
+    let mut store = filled(KEYS, LeaseId::NONE);
+    let old = store.revision().get().cast_signed();
+    for number in 0..100 * KEYS {
+        delete(&mut store, number % KEYS);
+        put(&mut store, number % KEYS);
+    }
+
+    for count_only in [false, true] {
+        let mut slices_at = |revision| {
+            let (result, slices) = read_slices(&mut store, &Range { revision, count_only, ..Range::new(ALL) }, |_| {});
+            assert_eq!(result.count, u64::from(KEYS));
+            slices
+        };
+        let (now, then) = (slices_at(0), slices_at(old));
+        assert!(now < then && then <= KEYS as usize + 2, "{now} and {then} slices");
+    }
 }

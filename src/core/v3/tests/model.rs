@@ -573,6 +573,7 @@ proptest! {
                 assert!(std::mem::take(&mut watcher.waits), "only waiting watchers are woken");
             });
             model.assert_is(&store);
+            store.versions.assert_shortcuts();
         }
         for watcher in &mut watching {
             // Watchers that wait have missed nothing.

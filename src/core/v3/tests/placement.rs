@@ -9,7 +9,6 @@ use super::super::{
     Body, KeyValue, Mvcc, MvccLoader, NeededValues, Rejection, Response, WatchRead, WatchRequest, check,
 };
 use super::model::{CONTEXT, Draw, apply, capture, load, write};
-use crate::disk::snapshot_files::later_position;
 
 /// The snapshot files of a key space.
 #[derive(Default)]
@@ -58,12 +57,9 @@ impl Files {
 
     /// Points values in older files to the newest file. Moves replaced values from memory to that file, and with `frees_memory` all.
     fn place(&mut self, store: &mut Mvcc, frees_memory: bool) {
-        let mut items = Vec::new();
-        let older = self.snapshots.open_newest(|key, item, _| items.push((key.to_vec(), item.to_vec())));
-        for (number, (key, item)) in items.iter().enumerate() {
-            let next = items.get(number + 1).and_then(|(later, _)| later_position(key, later));
-            store.place_before(item, next, &older, frees_memory);
-        }
+        self.snapshots.open_newest(|key, item, older| {
+            store.place_change(item, key.last_chunk().copied().map(u32::from_be_bytes), older, frees_memory);
+        });
         self.snapshots.open.retain(|number, _| store.uses_file(*number));
     }
 
