@@ -8,9 +8,9 @@
 //! 1. Keys are sorted over all leaves. Each leaf contains the keys from its lower bound up to the lower bound of the next leaf.
 //!    For the first leaf of a group, the lower bound of the group counts instead. The first leaf of all has no lower bound.
 //! 2. No operation copies more than a few thousand entries.
-//! 3. Leaves and groups store the number of their existing keys and the revision of the last change, so that counting
-//!    the keys of a range only reads the versions in its first and last leaf, and in leaves that have changed since the
-//!    requested revision. They also store the size of these keys, for the size of a prefix.
+//! 3. Leaves and groups store the number of their existing keys and the revision that has last changed it, so that counting
+//!    the keys of a range only reads the versions in its first and last leaf, and in leaves where keys were created or deleted
+//!    since the requested revision. They also store the size of these keys, for the size of a prefix.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -35,6 +35,8 @@ struct Summary {
     bytes: u64,
     /// Upper bound for the revision of the last change.
     newest: Revision,
+    /// Upper bound for the revision that has last created or deleted a key.
+    counted: Revision,
 }
 
 impl Summary {
@@ -42,17 +44,24 @@ impl Summary {
     #[inline]
     fn of(versions: &Versions, head: u32) -> Self {
         let version = &versions[head];
-        let bytes = if version.is_deleted() { 0 } else { version.kv.content_bytes() };
-        Self { live: u64::from(!version.is_deleted()), bytes, newest: version.revision }
+        let newest = version.revision;
+        if version.is_deleted() {
+            return Self { live: 0, bytes: 0, newest, counted: newest };
+        }
+
+        let parts = version.kv.parts();
+        let value_bytes = version.kv.location().map_or(parts.value.len(), |location| location.length as usize);
+        Self { live: 1, bytes: (parts.key.len() + value_bytes) as u64, newest, counted: parts.create_revision }
     }
 
     /// Whether `live` is also the number of keys before the position `seen`.
     fn has_count_of(&self, seen: Position) -> bool {
-        end_of(self.newest) <= seen
+        end_of(self.counted) <= seen
     }
 
     fn with(self, other: Self) -> Self {
-        Self { live: self.live + other.live, bytes: self.bytes + other.bytes, newest: self.newest.max(other.newest) }
+        let (newest, counted) = (self.newest.max(other.newest), self.counted.max(other.counted));
+        Self { live: self.live + other.live, bytes: self.bytes + other.bytes, newest, counted }
     }
 
     fn without(self, part: Self) -> Self {
@@ -62,7 +71,7 @@ impl Summary {
 
     /// Removes `parts`, and returns their summary.
     fn split_off(&mut self, parts: impl Iterator<Item = Self>) -> Self {
-        let moved = parts.fold(Self { newest: self.newest, ..Self::default() }, Self::with);
+        let moved = parts.fold(Self { live: 0, bytes: 0, ..*self }, Self::with);
         *self = self.without(moved);
         moved
     }
@@ -413,8 +422,8 @@ impl Index {
     }
 
     /// Counts the keys that a range had before the position `seen`. If `budget` runs out, also returns the key at which to
-    /// continue. A group or a leaf that lies completely in the range and hasn't changed since then has a cost of 1. Each key of
-    /// other leaves has a cost of at least 1.
+    /// continue. A group or a leaf that lies completely in the range and has had the same keys since then has a cost of 1. Each key
+    /// of other leaves has a cost of at least 1.
     pub(super) fn count_some<'v>(
         &self,
         versions: &'v Versions,
@@ -451,7 +460,7 @@ impl Index {
                     if behind((position.group, position.leaf)) { leaf.len } else { end.map_or(leaf.len, |end| end.at) };
                 let heads = leaf.heads[position.at..last].iter();
                 cost = heads.len();
-                count += heads.filter(|&&head| versions.visible_before(head, seen, budget).is_some()).count() as u64;
+                count += heads.filter(|&&head| existed(versions, head, seen, budget)).count() as u64;
                 at = self.next_leaf(position).filter(|_| last == leaf.len);
             }
             *budget = budget.saturating_sub(cost);
@@ -485,6 +494,14 @@ impl Index {
     pub(super) fn free_step(&mut self) -> Step {
         Step::more_if(self.groups.pop().is_some())
     }
+}
+
+/// Whether the key whose newest version is `head` existed before the position `seen`.
+#[inline]
+fn existed(versions: &Versions, head: u32, seen: Position, budget: &mut usize) -> bool {
+    // The message takes longer to read than the position, but not as long as a search.
+    let is_only_updated = versions[head].position() >= seen && Summary::of(versions, head).has_count_of(seen);
+    is_only_updated || versions.visible_before(head, seen, budget).is_some()
 }
 
 /// The shortest prefix of `first` that is greater than `last`.

@@ -5,6 +5,7 @@
 //! | `request`, `check`, `response` | reading and validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `pinned` | long ranges that are read while their response is sent |
+//! | `paged_lists` | the number of keys that remain after a page |
 //! | `queues` | the keys of locks and elections in the order of their creation |
 //! | `index`, `versions`, `shortcuts`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
@@ -54,6 +55,7 @@ mod leased_keys;
 mod load;
 mod lost_value;
 mod needed;
+mod paged_lists;
 mod pinned;
 mod placement;
 mod prefixes;
@@ -110,6 +112,7 @@ use counts::OperationCounter;
 use index::Index;
 use known_hashes::KnownHashes;
 use lease::{DueLeases, Leases};
+use paged_lists::PagedLists;
 use progress::{STEP, UnfinishedCommand};
 use queues::Queues;
 use versions::Versions;
@@ -179,6 +182,7 @@ pub struct Mvcc {
     counter: OperationCounter,
     hashes: RefCell<KnownHashes>,
     queues: RefCell<Queues>,
+    lists: RefCell<PagedLists>,
 }
 
 /// A snapshot that is being written.
@@ -249,6 +253,7 @@ impl Mvcc {
             counter: OperationCounter::default(),
             hashes: RefCell::default(),
             queues: RefCell::new(Queues::new(hash_seed)),
+            lists: RefCell::default(),
         }
     }
 

@@ -102,6 +102,8 @@ pub(super) struct Reading {
     pub(super) stage: ReadStage,
     /// The next key to read. Empty for the first key of the range.
     pub(super) from: Vec<u8>,
+    /// For a page of a list while the keys are counted: the key at which the search has ended, and the number of keys before it.
+    pub(super) page: Option<(Vec<u8>, u64)>,
     /// The keys found so far, unless the request sorts them by key in ascending order.
     pub(super) sorted: BTreeSet<Sorted>,
     /// Sum of [`Sorted::copied_bytes`]. Other values share the memory of the key space.
@@ -121,6 +123,7 @@ impl Reading {
             changes_seen: None,
             stage: if query.count_only { ReadStage::Count } else { ReadStage::Find },
             from: Vec::new(),
+            page: None,
             sorted: BTreeSet::new(),
             copied_bytes: 0,
             result: RangeResult::default(),

@@ -317,20 +317,33 @@ impl Mvcc {
         *from = next.to_vec();
         if is_enough {
             reading.stage = ReadStage::Count;
+            if query.revision > 0 && reading.revision <= self.revision {
+                // The count starts again, because the previous page knows the rest from one of the first keys of this page.
+                reading.page = Some((std::mem::take(from), std::mem::take(&mut result.count)));
+            }
         }
         Step::done_if(is_enough)
     }
 
     fn count_some(&self, query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> Step {
         let range = rest(query, &reading.from);
-        let (count, next) = self.index.count_some(&self.versions, &range, reading.end(), budget);
+        let mut lists = self.lists.borrow_mut();
+        let known = lists.known_rest(&range, reading.revision).filter(|_| reading.changes_seen.is_none());
+        let unknown = KeyRange { end: known.map_or(range.end, |(key, _)| key), ..range };
+
+        let (count, next) = self.index.count_some(&self.versions, &unknown, reading.end(), budget);
         reading.result.count += count;
-        let next = next.map(<[u8]>::to_vec);
-        match next {
-            Some(next) => reading.from = next,
-            None => reading.stage = ReadStage::Arrange,
+        if let Some(next) = next {
+            reading.from = next.to_vec();
+            return Step::More;
         }
-        Step::done_if(reading.stage == ReadStage::Arrange)
+
+        reading.result.count += known.map_or(0, |(_, count)| count);
+        if let Some((next, before)) = reading.page.take() {
+            lists.add(&query.range, reading.revision, next, reading.result.count - before);
+        }
+        reading.stage = ReadStage::Arrange;
+        Step::Done
     }
 }
 

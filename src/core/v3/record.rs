@@ -38,6 +38,8 @@ impl Mvcc {
             (head != NONE).then(|| &self.versions[head]).filter(|old| !old.is_deleted()).map(|old| old.kv.clone());
         debug_assert!(head == NONE || self.versions[head].revision <= self.revision, "versions are recorded in order");
 
+        // The revision changes although it is complete.
+        self.lists.take();
         old.iter().for_each(|old| self.leases.detach(old.parts().lease, key));
         let id = match kv {
             Some(kv) => {

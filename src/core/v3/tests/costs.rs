@@ -6,7 +6,7 @@ use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Range, SortOrder, SortTarget, Txn, Write};
 
 use super::super::versions::end_of;
-use super::super::{Body, Event, Mvcc, RangeResult, WatchRead, WatchRequest, WatcherId};
+use super::super::{Body, Event, KeyValue, Mvcc, RangeResult, WatchRead, WatchRequest, WatcherId};
 use super::cases::{filled, nth_key};
 use super::model::{CONTEXT, Draw, apply, capture, load};
 
@@ -245,5 +245,89 @@ fn slices_count_the_search_for_old_versions() {
         };
         let (now, then) = (slices_at(0), slices_at(old));
         assert!(now < then && then <= KEYS as usize + 2, "{now} and {then} slices");
+    }
+}
+
+#[test]
+fn updates_do_not_make_a_count_expensive() {
+    let mut store = filled(2000, LeaseId::NONE);
+    let count = Range { revision: store.revision().get().cast_signed(), count_only: true, ..Range::new(ALL) };
+    let before = read_slices(&mut store, &count, |_| {});
+    (0..2000).for_each(|number| put(&mut store, number));
+    assert_eq!(read_slices(&mut store, &count, |_| {}), before);
+}
+
+/// A client that reads a list in pages.
+struct Lister {
+    revision: i64,
+    from: Vec<u8>,
+    end: Vec<u8>,
+    /// The keys that the remaining pages must have.
+    expected: Vec<KeyValue>,
+}
+
+impl Lister {
+    fn new(store: &Mvcc, range: KeyRange<'_>) -> Self {
+        let Body::Range(all) = store.range(&Range::new(range)).unwrap().body else { panic!("a range") };
+        let revision = store.revision().get().cast_signed();
+        Self { revision, from: range.key.to_vec(), end: range.end.to_vec(), expected: all.kvs }
+    }
+
+    /// Checks the next page, and returns the number of its slices. The client then skips the first `taken` keys of the page.
+    fn page(&mut self, store: &mut Mvcc, limit: usize, taken: usize, between: impl FnMut(&mut Mvcc)) -> usize {
+        let range = KeyRange { key: &self.from, end: &self.end };
+        let query = Range { revision: self.revision, limit: limit as i64, ..Range::new(range) };
+        let (page, slices) = read_slices(store, &query, between);
+
+        let left = self.expected.len();
+        assert_eq!((page.count, page.more), (left as u64, left > limit));
+        assert_eq!(page.kvs, self.expected[..limit.min(left)]);
+        if let Some(last) = self.expected.drain(..taken.min(left)).next_back() {
+            self.from = [last.key(), b"\0"].concat();
+        }
+        slices
+    }
+}
+
+#[test]
+fn pages_count_the_rest_of_their_list_only_once() {
+    const KEYS: u32 = 2000;
+    let mut store = filled(KEYS, LeaseId::NONE);
+    let mut listers = Vec::new();
+    for round in 0..3 {
+        listers.extend([ALL, ALL, KeyRange { end: b"\0", ..ALL }].map(|range| Lister::new(&store, range)));
+        for number in (round..KEYS).step_by(4) {
+            delete(&mut store, number);
+            put(&mut store, number);
+        }
+    }
+
+    for page in 0..100 {
+        for (number, lister) in listers.iter_mut().enumerate() {
+            let limit = 10 + number % 2 * 5;
+            let slices = lister.page(&mut store, limit, limit, |_| {});
+            assert!(page < 2 || slices <= 2 * limit, "page {page} of list {number} has {slices} slices");
+        }
+    }
+}
+
+#[test]
+fn pages_have_exact_counts_beside_writes_and_other_lists() {
+    for seed in 0..100 {
+        let (mut store, mut draw) = (filled(40, LeaseId::NONE), Draw(seed));
+        let mut listers = Vec::new();
+        for _ in 0..150 {
+            if listers.is_empty() || draw.below(8) == 0 {
+                let (key, end) = (nth_key(draw.below(20) as u32), nth_key(40 + draw.below(2) as u32 * 10));
+                for end in [&end[..], &end, b"\0"] {
+                    listers.push(Lister::new(&store, KeyRange { key: &key, end }));
+                }
+            }
+
+            // Clients also repeat pages, or parts of them.
+            let (number, limit) = (draw.below(listers.len()), 1 + draw.below(8));
+            let taken = limit.min(draw.below(4 * limit));
+            listers[number].page(&mut store, limit, taken, |store| change_keys(store, &mut draw, 60));
+        }
     }
 }
