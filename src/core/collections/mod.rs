@@ -5,4 +5,5 @@
 pub(crate) mod chunked_queue;
 pub(crate) mod path_index;
 pub(crate) mod slab;
+pub(crate) mod sparse;
 pub(crate) mod unsaved;

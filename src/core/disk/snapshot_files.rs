@@ -1,8 +1,8 @@
 //! The snapshot files from which a member reads values: their names, references and descriptors.
 //!
 //! Current values are in memory while they fit. A start and a snapshot from the leader leave long values in their files, from which
-//! `loading.rs` reads them afterwards. Replaced values move to the next snapshot, and current ones when memory is short. Keys refer
-//! to a file by a number.
+//! `loading.rs` reads them afterwards. Replaced values leave the memory once a snapshot has them, and current ones when memory is
+//! short. Keys refer to a file by a number.
 //!
 //! [`crate::disk::retention`] removes the names of old files, but a file keeps its disk space until it is closed.
 //!
@@ -248,9 +248,12 @@ impl<M: Medium> SnapshotFiles<M> {
         self.loader.limit_changed();
     }
 
-    /// Checks after a turn whether the memory has got room for values.
-    pub(crate) fn note_memory(&mut self, node: &Node) {
-        self.has_work |= self.is_load_due(node);
+    /// Frees the saved values that a turn has replaced, and checks whether further values can leave or enter the memory.
+    pub(crate) fn note_memory(&mut self, node: &mut Node) {
+        self.has_work |= node.mvcc_mut().release_some().is_more()
+            || self.is_load_due(node)
+            || node.mvcc().may_have_replaced_values()
+                && self.layers.values().any(|state| *state == LayerState::Unplaced);
     }
 
     fn is_load_due(&self, node: &Node) -> bool {
@@ -280,7 +283,7 @@ impl<M: Medium> SnapshotFiles<M> {
         self.open.values().any(|open| open.is_replaced)
     }
 
-    /// Whether the next step may differ from [`Step::Idle`] because of a new file or free memory.
+    /// Whether the next step may differ from [`Step::Idle`] because of a new file, replaced values or free memory.
     pub const fn has_work(&self) -> bool {
         self.has_work
     }
@@ -381,6 +384,9 @@ impl<M: Medium> SnapshotFiles<M> {
 
     /// Does a short piece of work, or returns one that blocks.
     pub fn step(&mut self, node: &mut Node) -> Step<M> {
+        if node.mvcc_mut().release_some().is_more() {
+            return Step::Again;
+        }
         match self.stage {
             Stage::Idle if !self.loaded.is_empty() => self.load_some(node),
             Stage::Idle => self.begin_stage(node),

@@ -9,7 +9,7 @@
 //! | `queues` | the keys of locks and elections in the order of their creation |
 //! | `index`, `versions`, `shortcuts`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
-//! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
+//! | `placement`, `release`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
 //! | `lease`, `leased_keys`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `etcd` | the rules for etcd's entries |
@@ -63,6 +63,7 @@ mod progress;
 mod queues;
 mod range;
 mod record;
+mod release;
 #[doc(hidden)]
 pub mod request;
 mod response;
@@ -115,6 +116,7 @@ use lease::{DueLeases, Leases};
 use paged_lists::PagedLists;
 use progress::{STEP, UnfinishedCommand};
 use queues::Queues;
+use release::Release;
 use versions::Versions;
 use watch::KeyWatchers;
 
@@ -183,6 +185,7 @@ pub struct Mvcc {
     hashes: RefCell<KnownHashes>,
     queues: RefCell<Queues>,
     lists: RefCell<PagedLists>,
+    release: Release,
 }
 
 /// A snapshot that is being written.
@@ -254,6 +257,7 @@ impl Mvcc {
             hashes: RefCell::default(),
             queues: RefCell::new(Queues::new(hash_seed)),
             lists: RefCell::default(),
+            release: Release::default(),
         }
     }
 
@@ -394,10 +398,11 @@ impl Mvcc {
         self.leases.tick(passed, tick_max, self.revision);
     }
 
-    /// Advances the clock of holds and queues.
+    /// Advances the clock of holds, queues and paged lists.
     pub(crate) fn tick_readers(&mut self, passed: Duration) {
         self.versions.holds.tick(passed, self.compacted);
         self.queues.get_mut().tick(passed);
+        self.tick_release(passed);
     }
 
     /// Reports that this member leads in `term` and has applied all entries of earlier terms, or with `None` that it doesn't

@@ -25,6 +25,8 @@ struct Rest {
     key: Box<[u8]>,
     end: Box<[u8]>,
     count: u64,
+    /// Whether the page was read since the last [`PagedLists::forget_idle`].
+    is_recent: bool,
 }
 
 impl Rest {
@@ -58,7 +60,17 @@ impl PagedLists {
         while bytes > BYTES_MAX {
             bytes -= self.rests.pop_front().expect("the bytes belong to lists").bytes();
         }
-        self.rests.push_back(Rest { revision, key: next.into(), end: range.end.into(), count });
+        self.rests.push_back(Rest { revision, key: next.into(), end: range.end.into(), count, is_recent: true });
+    }
+
+    /// The oldest revision that a next page may ask for.
+    pub(super) fn oldest(&self) -> Option<Revision> {
+        self.rests.iter().map(|rest| rest.revision).min()
+    }
+
+    /// Drops the lists that have had no page since the last call.
+    pub(super) fn forget_idle(&mut self) {
+        self.rests.retain_mut(|rest| std::mem::take(&mut rest.is_recent));
     }
 }
 

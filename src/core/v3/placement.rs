@@ -1,15 +1,17 @@
 //! Moves values between memory and snapshot files.
 //!
 //! After a snapshot is durable, the file contains the same values as the memory. The caller passes all versions in the file to
-//! [`Mvcc::place`], which replaces values in memory by their locations: those that a later version has replaced, or
-//! all if memory is short. After a merge of snapshot files, locations in the old files are replaced in the same way, because
-//! the old files are deleted.
+//! [`Mvcc::place_change`], which replaces values in memory by their locations: those that a later version has replaced, or all if
+//! memory is short. The locations of the other values are remembered for `release.rs`. After a merge of snapshot files, locations in
+//! the old files are replaced in the same way, because the old files are deleted.
 //!
 //! Invariants:
 //! 1. Results don't depend on the location of a value, so members may keep different values in memory.
-//! 2. A file is in use while a version, or a response that is being created, refers to a value in the file.
+//! 2. A file is in use while a version, or a response that is being created, refers to a value in the file. That includes
+//!    remembered locations.
 
 use ringd_storage::ids::Revision;
+use ringd_storage::payload::detached::ValueLocation;
 use ringd_storage::payload::v3::KeyRange;
 
 use super::Mvcc;
@@ -35,37 +37,47 @@ impl Mvcc {
         self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes
     }
 
-    /// Whether there are replaced versions, and long values take most of the memory. With shorter values, moving them would cost a
+    /// Whether there are replaced versions, and long values make up most of the data. With shorter values, moving them would cost a
     /// tenth of the processor time, and free little.
     pub(crate) fn may_have_replaced_values(&self) -> bool {
-        self.versions.len() as u64 > self.keys() && self.versions.memory() > 2 * self.versions.fixed_memory()
+        self.versions.bytes() > 2 * self.versions.fixed_memory() && self.versions.len() as u64 > self.keys()
     }
 
     /// Processes a version in a snapshot file, as returned by `SnapshotReader::items_with_locations`. If the value is in
     /// one of the `older` files, the new location replaces the old one. If the value is in memory, the location replaces
     /// the value only if `frees_memory` is set, and if the next snapshot doesn't have to contain the value.
     pub fn place(&mut self, version: &[u8], older: &[u32], frees_memory: bool) {
-        self.place_change(version, None, older, frees_memory);
+        let Some((id, _, location)) = self.find_saved(version, None, older) else { return };
+        if frees_memory || !self.versions[id].kv.is_in_memory() {
+            self.move_value(id, location);
+        }
     }
 
-    /// Like [`Self::place`]. `sub` is the number of the version's change in its revision, which can change a key twice. A value
-    /// that was replaced also leaves the memory without `frees_memory`, unless a watcher or a read in progress still needs it.
+    /// Like [`Self::place`]. `sub` is the number of the version's change in its revision, which can change a key twice. Without
+    /// `frees_memory`, a value leaves the memory when it is replaced (`release.rs`).
     pub(crate) fn place_change(&mut self, version: &[u8], sub: Option<u32>, older: &[u32], frees_memory: bool) {
-        let Some(kv) = KeyValue::read(version, &mut self.scratch) else { return };
-        if kv.is_in_memory() {
-            return;
+        let Some((id, newer, location)) = self.find_saved(version, sub, older) else { return };
+        if frees_memory || !self.versions[id].kv.is_in_memory() {
+            self.move_value(id, location);
+        } else {
+            self.note_copy(id, newer, location);
         }
-        let Some((id, newer)) = self.find_version(kv.key(), kv.parts().mod_revision, sub) else { return };
+    }
 
-        let is_past =
-            |newer: u32| self.versions.holds.oldest().is_none_or(|held| self.versions[newer].revision <= held);
-        let is_replaced = match self.versions[id].kv.location() {
-            Some(old) => older.contains(&old.file),
-            None => (frees_memory || newer != NONE && is_past(newer)) && !self.unsaved.contains(id),
+    /// The slots of a version in a file and of the next version, and the location that the value should have. `None` if the value
+    /// has to stay where it is.
+    fn find_saved(&mut self, version: &[u8], sub: Option<u32>, older: &[u32]) -> Option<(u32, u32, ValueLocation)> {
+        let saved = KeyValue::read(version, &mut self.scratch)?;
+        let location = saved.location()?;
+        let (id, newer) = self.find_version(saved.key(), saved.parts().mod_revision, sub)?;
+
+        let location = match self.versions[id].kv.location() {
+            Some(old) => older.contains(&old.file).then_some(location)?,
+            None if self.unsaved.contains(id) => return None,
+            // A newer file may have the repair of a value that is damaged in this one.
+            None => self.versions.copy_of(id).filter(|copy| !older.contains(&copy.file)).unwrap_or(location),
         };
-        if is_replaced {
-            self.versions.replace(id, kv);
-        }
+        Some((id, newer, location))
     }
 
     /// The slot of a key's version with exactly this revision, unless that version is a deletion, and the slot of the next version
@@ -100,11 +112,17 @@ impl Mvcc {
         }
     }
 
-    /// Replaces `in_file` by the same version with its value, unless the version was removed or has moved in the meantime.
+    /// Replaces `in_file` by the same version with its value, unless the version was replaced or has moved in the meantime.
     pub(crate) fn load_value(&mut self, in_file: &KeyValue, whole: KeyValue) {
-        let found = self.version_at(in_file.key(), in_file.parts().mod_revision);
-        if let Some(id) = found.filter(|id| self.versions[*id].kv.is_same(in_file)) {
-            self.versions.replace(id, whole);
+        let Some((id, NONE)) = self.find_version(in_file.key(), in_file.parts().mod_revision, None) else { return };
+        if !self.versions[id].kv.is_same(in_file) {
+            return;
+        }
+
+        self.versions.replace(id, whole);
+        // A merge doesn't know an unsaved version, so its location would keep a replaced file open.
+        if let Some(copy) = in_file.location().filter(|_| !self.unsaved.contains(id)) {
+            self.note_copy(id, NONE, copy);
         }
     }
 

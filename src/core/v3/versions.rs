@@ -16,6 +16,7 @@
 use std::collections::VecDeque;
 
 use ringd_storage::ids::Revision;
+use ringd_storage::payload::detached::ValueLocation;
 use ringd_storage::snapshot::index_bytes_per_item;
 
 use super::files_in_use::FilesInUse;
@@ -40,6 +41,8 @@ const ETCD_OVERHEAD_BYTES: u64 = 16 + 17;
 pub(super) const DELETION_BYTES: u64 = (size_of::<Version>() + size_of::<u32>()) as u64;
 /// A deletion takes over the bytes of a compacted version if these bytes exceed twice the key by at most this size.
 const REUSED_BYTES_MAX: usize = 200;
+/// The copies of shorter versions aren't remembered, because their locations would add a tenth to the memory.
+const REMEMBERED_BYTES_MIN: usize = if cfg!(test) { 12 } else { 256 };
 /// Number of links that a search follows before it looks for a shortcut.
 const LINKS_BEFORE_SHORTCUT: usize = if cfg!(test) { 1 } else { 4 };
 /// Finding a shortcut takes about as long as following this many links.
@@ -89,6 +92,12 @@ impl Version {
     /// The memory that can't move to a file, without the key that a compacted deletion keeps.
     fn fixed_memory(&self) -> u64 {
         if self.is_deleted() { DELETION_BYTES } else { self.kv.fixed_memory() + VERSION_OVERHEAD_BYTES }
+    }
+
+    /// Whether the version is long enough for [`Versions::remember_copy`]. Doesn't read the message.
+    #[inline]
+    fn may_have_copy(&self) -> bool {
+        self.kv.stored().len() >= REMEMBERED_BYTES_MIN
     }
 
     /// Whether this version is a deletion whose previous version was compacted.
@@ -263,6 +272,7 @@ impl Versions {
 
     /// Replaces a version by the same version, whose value has another location.
     pub(super) fn replace(&mut self, id: u32, kv: KeyValue) {
+        self.forget_copy(id);
         self.memory += kv.memory();
         self.files.add(&kv);
         let old = std::mem::replace(&mut self.all[id].kv, kv);
@@ -270,10 +280,30 @@ impl Versions {
         self.files.remove(&old);
     }
 
+    /// The remembered location of a value that is also in memory.
+    #[inline]
+    pub(super) fn copy_of(&self, id: u32) -> Option<ValueLocation> {
+        if self.all[id].may_have_copy() { self.files.copy(id) } else { None }
+    }
+
+    /// Remembers where a file has the value of a version, until [`Versions::replace`] or [`Versions::remove`].
+    pub(super) fn remember_copy(&mut self, id: u32, copy: ValueLocation) {
+        if self.all[id].may_have_copy() {
+            self.files.set_copy(id, copy);
+        }
+    }
+
+    fn forget_copy(&mut self, id: u32) {
+        if self.all[id].may_have_copy() {
+            self.files.remove_copy(id);
+        }
+    }
+
     /// Removes a version, and returns its [`Version::kv`]. A later version can get the same slot.
     pub(super) fn remove(&mut self, id: u32) -> KeyValue {
         let vacant = Version { kv: self.vacant.clone(), revision: Revision::ZERO, older: NONE, sub: 0 };
         self.remove_shortcut(id);
+        self.forget_copy(id);
         self.bytes -= self.weight(id);
         if self.all[id].is_compacted_deletion() {
             self.compacted_deletion_bytes -= self.weight(id);
@@ -421,7 +451,7 @@ impl Versions {
     /// Frees a part of the versions of a replaced key space.
     pub(super) fn free_step(&mut self) -> Step {
         self.log.pop_front();
-        self.shortcuts.free_step().and_then(|| self.all.free_step())
+        self.shortcuts.free_step().and_then(|| self.files.free_step()).and_then(|| self.all.free_step())
     }
 }
 

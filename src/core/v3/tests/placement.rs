@@ -1,14 +1,19 @@
 //! Random commands for a key space whose values move to snapshot files, compared with one that has all values in memory.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 use ringd_storage::ids::{RaftIndex, Term};
-use ringd_storage::payload::v3::{KeyRange, Put, Range, SortTarget, Write};
+use ringd_storage::payload::v3::{DeleteRange, KeyRange, Put, Range, SortTarget, Write};
 
 use super::super::snapshot_files::SnapshotFiles;
+use super::super::versions::NONE;
 use super::super::{
     Body, KeyValue, Mvcc, MvccLoader, NeededValues, Rejection, Response, WatchRead, WatchRequest, check,
 };
 use super::model::{CONTEXT, Draw, apply, capture, load, write};
+
+const LONG_KEYS: KeyRange<'static> = KeyRange { key: b"k", end: b"l" };
 
 /// The snapshot files of a key space.
 #[derive(Default)]
@@ -70,6 +75,13 @@ impl Files {
         is_loaded.then(|| loader.finish().unwrap())
     }
 
+    /// Brings the current values into memory.
+    fn load_values(&self, store: &mut Mvcc) {
+        for kv in store.current_on_disk(b"", usize::MAX).0 {
+            store.load_value(&kv, self.snapshots.with_value(&kv));
+        }
+    }
+
     fn hash(&self, store: &Mvcc) -> u32 {
         let mut reader = store.begin_hash(0).unwrap();
         loop {
@@ -110,12 +122,17 @@ impl Files {
     }
 }
 
+/// Frees all replaced values that no client needs.
+fn release(store: &mut Mvcc) {
+    while store.release_some().is_more() {}
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) })]
 
     #[test]
     fn results_do_not_depend_on_where_values_are_stored(
-        steps in proptest::collection::vec((0..22_usize, any::<u64>()), 1..120),
+        steps in proptest::collection::vec((0..24_usize, any::<u64>()), 1..120),
     ) {
         let (mut whole, mut store, mut files) = (Mvcc::new(5), Mvcc::new(5), Files::default());
         for (kind, seed) in steps {
@@ -135,7 +152,14 @@ proptest! {
                 17 => {
                     files.snapshots.merge();
                 }
-                18 | 19 => files.place(&mut store, draw.below(3) > 0),
+                18 | 19 => files.place(&mut store, draw.below(2) == 0),
+                22 => files.load_values(&mut store),
+                23 => {
+                    release(&mut store);
+                    let versions = &store.versions;
+                    let mut replaced = (0..versions.slots()).map(|id| versions[id].older).filter(|id| *id != NONE);
+                    prop_assert!(replaced.all(|id| versions.copy_of(id).is_none()));
+                }
                 20 => {
                     files.save(&mut store);
                     store = files.load().unwrap();
@@ -194,7 +218,7 @@ fn replaced_values_leave_the_memory_unless_a_watcher_needs_them() {
         no_delete: false,
         prev_kv: true,
     };
-    store.watch(&watch, 1).unwrap();
+    let watcher = store.watch(&watch, 1).unwrap();
     let unread = [(); 3].map(|()| put(&mut store, b"hot"));
 
     assert!(store.may_have_replaced_values());
@@ -205,6 +229,88 @@ fn replaced_values_leave_the_memory_unless_a_watcher_needs_them() {
     assert_eq!(early.map(is_in_memory), [false, false, true], "the last one is the prev_kv of an unread event");
     assert_eq!(unread.map(is_in_memory), [true; 3]);
     assert!(store.version(b"once", first).unwrap().is_in_memory());
+
+    store.take_events(watcher, &mut Vec::new());
+    release(&mut store);
+    assert_eq!(unread.map(|revision| store.version(b"hot", revision).unwrap().is_in_memory()), [false, false, true]);
+}
+
+/// A key space with ten long values, which are in memory and in a file.
+fn saved() -> (Mvcc, Files) {
+    let (mut store, mut files) = (Mvcc::new(5), Files::default());
+    (0..10).for_each(|key| put_long(&mut store, key));
+    files.save(&mut store);
+    files.place(&mut store, false);
+    (store, files)
+}
+
+fn put_long(store: &mut Mvcc, key: u8) {
+    apply(store, &Write::Put(Put::new(&[b'k', key], &[key; 1000]))).unwrap();
+}
+
+/// The number of long values in memory when no more can be freed.
+fn long_values(store: &mut Mvcc) -> u64 {
+    release(store);
+    (store.memory() + 500 - store.fixed_memory()) / 1000
+}
+
+#[test]
+fn saved_values_leave_the_memory_when_they_are_replaced() {
+    for (merges, restarts) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (mut store, mut files) = saved();
+        if restarts {
+            store = files.load().unwrap();
+            files.load_values(&mut store);
+        }
+        if merges {
+            files.snapshots.merge();
+            files.place(&mut store, false);
+        }
+        assert_eq!((long_values(&mut store), files.snapshots.open.len()), (10, 1));
+
+        let all = Range { revision: store.revision().get().cast_signed(), ..Range::new(LONG_KEYS) };
+        let before = files.read(&store, &all).body;
+        (0..4).for_each(|key| put_long(&mut store, key));
+        assert_eq!(long_values(&mut store), 10);
+        apply(&mut store, &Write::DeleteRange(DeleteRange { range: LONG_KEYS, prev_kv: false })).unwrap();
+        assert_eq!(long_values(&mut store), 4, "no file has the new values");
+        assert_eq!(files.read(&store, &all).body, before);
+
+        files.save(&mut store);
+        files.place(&mut store, false);
+        assert_eq!(long_values(&mut store), 0);
+    }
+}
+
+#[test]
+fn clients_keep_replaced_values_in_memory_for_some_seconds() {
+    for is_paged in [false, true] {
+        let (mut store, _files) = saved();
+        let page = Range { revision: store.revision().get().cast_signed(), limit: 1, ..Range::new(LONG_KEYS) };
+        let _reader = (!is_paged).then(|| store.begin_range(&page).unwrap());
+
+        let counts = [(); 10].map(|()| {
+            if is_paged {
+                store.range(&page).unwrap();
+            }
+            if store.revision().get().cast_signed() == page.revision {
+                (0..10).for_each(|key| put_long(&mut store, key));
+            }
+            store.tick_readers(Duration::from_secs(1));
+            long_values(&mut store)
+        });
+        assert_eq!((counts[3], counts[9]), (20, 10));
+    }
+}
+
+#[test]
+fn a_value_that_was_replaced_during_its_read_is_not_loaded() {
+    let (_, mut files) = saved();
+    let mut store = files.load().unwrap();
+    let (reading, _) = store.current_on_disk(b"", usize::MAX);
+    put_long(&mut store, 0);
+    reading.iter().for_each(|kv| store.load_value(kv, files.snapshots.with_value(kv)));
+    assert_eq!(long_values(&mut store), 10);
 }
 
 #[test]
