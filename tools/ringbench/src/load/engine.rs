@@ -98,6 +98,8 @@ impl Bench<'_> {
         let start = engine.poller.now();
         let measured_from = start.saturating_add(options.warmup);
         engine.result.measurement = Measurement::new(measured_from..measured_from.saturating_add(options.duration));
+        let failures = &mut engine.result.measurement.failures;
+        engine.unreachable.iter().for_each(|error| failures.add(Failure::Connection(error.to_string())));
         engine.result.groups = (options.read_percent > 0).then(Default::default);
         engine.schedule = options.rate.map(|rate| Schedule::with_rate(start, 1, rate));
         engine.run(label)
@@ -143,6 +145,8 @@ struct Engine<'a, 'b, P: Protocol, N> {
     batch_size: Option<usize>,
     poller: Poller,
     links: Vec<Link<P::Session>>,
+    /// Why some targets have no link at the start.
+    unreachable: Vec<BenchError>,
     /// The link and the request of each slot.
     slots: Vec<(usize, Option<OpenRequest>)>,
     free_slots: VecDeque<usize>,
@@ -163,7 +167,7 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
         next: N,
         batch_size: Option<usize>,
     ) -> Result<Self, BenchError> {
-        let (poller, mut links) = (Poller::new()?, Vec::new());
+        let (poller, mut links, mut unreachable) = (Poller::new()?, Vec::new(), Vec::new());
         let mut targets: Vec<usize> = (0..bench.targets.len()).collect();
         while links.len() < protocol.connections() {
             let (index, target) = (links.len(), targets[links.len() % targets.len()]);
@@ -174,7 +178,8 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
                 Ok(stream) => stream,
                 Err(error) if targets.len() == 1 => return Err(server.explain(&error.into())),
                 // A member may have stopped since the check at the start, and the clean-up works without it.
-                Err(_) => {
+                Err(error) => {
+                    unreachable.push(server.explain(&error.into()));
                     targets.retain(|other| *other != target);
                     continue;
                 }
@@ -194,6 +199,7 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
             batch_size,
             poller,
             links,
+            unreachable,
             free_slots: (0..slots.len()).collect(),
             slots,
             schedule: None,

@@ -1,10 +1,11 @@
 //! Servers that end or misuse their connections.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::thread;
 
 use clap::Parser;
+use rustix::net::{AddressFamily, SocketType};
 
 use super::*;
 use crate::cli::{Cli, Command};
@@ -94,4 +95,18 @@ fn each_planned_request_of_a_silent_server_is_in_the_result() {
     let measurement = result.measurement;
     let (timeouts, unsent) = (measurement.failures.timeout, measurement.unsent);
     assert!(timeouts >= 3 && timeouts + unsent == 21 && measurement.latency.len() == 21, "{measurement:?}");
+}
+
+#[test]
+fn a_target_that_has_stopped_is_among_the_errors_of_a_load_but_not_of_a_batch() {
+    // The socket keeps the port, but doesn't listen.
+    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+    rustix::net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+    let stopped = SocketAddr::try_from(rustix::net::getsockname(&socket).expect("bound")).expect("an IP address");
+    let urls = format!("http://{stopped},{}", start_server(OK, usize::MAX));
+
+    let result = with_bench(&urls, &["--duration=50ms"], |bench, v2| bench.measure("test", v2, get));
+    let errors = result.expect("connections").measurement.failures.explanation();
+    assert!(errors.starts_with("1 x connection") && errors.contains(&stopped.to_string()), "{errors}");
+    assert_eq!(get_each_key_once(&urls, 10).failures.total(), 0);
 }
