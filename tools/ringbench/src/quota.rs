@@ -229,6 +229,14 @@ fn read_status(target: &Target, _: Duration) -> Option<Sizes> {
 mod tests {
     use super::*;
 
+    impl QuotaGuard {
+        /// A guard whose budget is never renewed.
+        pub fn with_budget(bytes: u64) -> Self {
+            let tightest = Mutex::new(Usage { name: "quota", used: 0.0, limit: bytes as f64, growth: 1.0 });
+            Self { begun: 0, shared: Some(Arc::new(Shared { settled: 0.into(), allowed: bytes.into(), tightest })) }
+        }
+    }
+
     fn budget(sizes: Sizes, first_file: f64, usual_cost: u64) -> u64 {
         sizes.usages(first_file, usual_cost).iter().map(Usage::budget).min().expect("two limits")
     }

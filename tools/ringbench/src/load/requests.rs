@@ -45,15 +45,16 @@ pub fn write_digits(digits: &mut [u8], mut number: usize) {
 pub struct KeySet(Vec<u64>);
 
 impl KeySet {
-    /// Returns whether the key is new.
-    fn insert(&mut self, key: usize) -> bool {
+    fn contains(&self, key: usize) -> bool {
+        self.0.get(key / 64).is_some_and(|word| word >> (key % 64) & 1 == 1)
+    }
+
+    fn insert(&mut self, key: usize) {
         let (word, bit) = (key / 64, 1 << (key % 64));
         if word >= self.0.len() {
             self.0.resize(word + 1, 0);
         }
-        let is_new = self.0[word] & bit == 0;
         self.0[word] |= bit;
-        is_new
     }
 
     pub fn len(&self) -> usize {
@@ -80,15 +81,27 @@ pub struct Writes {
 impl Writes {
     /// Must succeed before a request is sent. Returns the cost that the guard has reserved.
     pub fn begin(&mut self, request: Request) -> Result<u64, BenchError> {
-        let grows = request.is_write() && (self.keys.insert(request.number) || self.keeps_versions);
-        let cost = if grows { self.cost } else { 0 };
-        self.guard.reserve(cost).map(|()| cost)
+        if !request.is_write() {
+            return Ok(0);
+        }
+        let cost = if self.keeps_versions || !self.keys.contains(request.number) { self.cost } else { 0 };
+        self.guard.reserve(cost)?;
+        self.keys.insert(request.number);
+        Ok(cost)
     }
 }
 
 #[test]
 fn a_set_returns_each_key_once() {
     let mut keys = KeySet::default();
-    assert_eq!([700, 0, 63, 64, 700].map(|key| keys.insert(key)), [true, true, true, true, false]);
+    [700, 0, 63, 64, 700].into_iter().for_each(|key| keys.insert(key));
+    assert_eq!([0, 1, 64, 700, 7000].map(|key| keys.contains(key)), [true, false, true, true, false]);
     assert_eq!((keys.len(), keys.iter().collect::<Vec<_>>()), (4, vec![0, 63, 64, 700]));
+}
+
+#[test]
+fn the_key_of_a_refused_write_is_not_cleaned_up() {
+    let mut writes = Writes { guard: QuotaGuard::with_budget(10), cost: 10, ..Writes::default() };
+    let costs = [1, 1, 2].map(|number| writes.begin(Request { verb: Verb::Put, number }).ok());
+    assert_eq!((costs, writes.keys.iter().collect::<Vec<_>>()), ([Some(10), Some(0), None], vec![1]));
 }
