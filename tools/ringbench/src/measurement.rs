@@ -252,7 +252,8 @@ impl Measurement {
     pub fn problem(&self) -> Option<String> {
         let errors = self.failures.explanation();
         if self.completed == 0 && self.late > 0 {
-            Some("no request succeeded before the end: raise --duration".to_owned())
+            let errors = if self.failures.total() > 0 { format!(" ({errors})") } else { String::new() };
+            Some(format!("no request succeeded before the end{errors}: raise --duration"))
         } else if self.completed == 0 {
             Some(format!("no request succeeded ({errors})"))
         } else if self.unanswered > 0 {
@@ -340,6 +341,9 @@ mod tests {
         let mut measurement = Measurement::new(Duration::ZERO..MS);
         measurement.succeed(Duration::ZERO, 2 * MS);
         assert!(measurement.problem().is_some_and(|problem| problem.contains("raise --duration")));
+
+        measurement.fail(Failure::Response(503, "no leader".into()), Duration::ZERO, MS / 2);
+        assert!(measurement.problem().is_some_and(|problem| problem.contains("(1 x 503: no leader)")));
     }
 
     #[test]
