@@ -222,7 +222,7 @@ impl<'a, 'b, P: Protocol, N: FnMut(usize) -> Option<Request>> Engine<'a, 'b, P, 
             if now - quiet_since > self.bench.options.timeout {
                 return Err(BenchError::RequestsFailed {
                     action: "set up all connections",
-                    errors: "timeout".to_owned(),
+                    errors: "no answer within --timeout".to_owned(),
                 });
             }
 

@@ -11,6 +11,7 @@ use super::*;
 use crate::cli::{Cli, Command};
 use crate::load::requests::Verb;
 use crate::load::v2::V2;
+use crate::load::{Messages, V3};
 
 /// Starts a server that sends `response` for each request, and closes a connection after `per_connection` of them.
 fn start_server(response: &'static [u8], per_connection: usize) -> String {
@@ -109,4 +110,14 @@ fn a_target_that_has_stopped_is_among_the_errors_of_a_load_but_not_of_a_batch() 
     let errors = result.expect("connections").measurement.failures.explanation();
     assert!(errors.starts_with("1 x connection") && errors.contains(&stopped.to_string()), "{errors}");
     assert_eq!(get_each_key_once(&urls, 10).failures.total(), 0);
+}
+
+#[test]
+fn a_connection_that_is_not_set_up_in_time_names_the_flag() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let result =
+        with_bench(&format!("http://{}", silent.local_addr().expect("bound")), &["--timeout=1ms"], |bench, _| {
+            bench.measure("test", V3::new(bench.targets, Messages::new("/p", 1, 1), 1, 1), get)
+        });
+    assert!(result.is_err_and(|error| error.to_string().contains("--timeout")));
 }
