@@ -82,8 +82,10 @@ fn a_load_with_mostly_errors_fails() {
     let _server = instance.start();
     assert_eq!(instance.request("PUT", "/v2/keys/ringbench/k00000000", "value=1").status, 201);
 
-    let running = Load::start(&instance.client_url(), "get --no-fill --key-space=10 --clients=20 --duration=1s");
-    running.wait().assert_failed_with("x 404: Key not found");
+    for load in ["get", "put --read-percent=100 --prefix=/empty"] {
+        let arguments = format!("{load} --no-fill --key-space=10 --clients=20 --duration=1s");
+        Load::start(&instance.client_url(), &arguments).wait().assert_failed_with("x 404: Key not found");
+    }
 }
 
 #[test]

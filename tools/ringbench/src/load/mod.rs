@@ -68,7 +68,8 @@ pub fn run_v2(verb: Verb, options: &LoadOptions, interrupt: &Interrupt) -> Resul
 
         let name = if verb == Verb::Put { "put" } else { "get" };
         let result = bench.measure(name, v2(usize::MAX), random_keys(verb, options))?;
-        if verb == Verb::Put {
+        // Reads also get the status 404 for a missing key.
+        if verb == Verb::Put && options.read_percent < 100 {
             check_v2_is_on(&result.measurement)?;
         }
         print(name, None, &bench, &result)
