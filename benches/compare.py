@@ -66,7 +66,7 @@ def start(binary, flags, directory, core):
 
 def measure(ringbench, load, seconds, server, url, cores):
     command = ["taskset", "-c", cores, ringbench, *LOADS[load], "--no-fill", f"--target={url}", f"--duration={seconds}s",
-               f"--warmup={seconds / 5}s", f"--server-pid={server.pid}", "--json"]
+               f"--warmup={seconds / 5}s", f"--server-pid={server.pid}", "--ignore-quota", "--json"]
     return json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
 
 
@@ -78,7 +78,7 @@ def fill(ringbench, loads, server, url, cores):
     # Without --no-fill, `get` and `v3 get` first write every key.
     uses_v3 = any(load.startswith("v3") for load in loads)
     for command in (["get"], ["v3", "get"]) if uses_v3 else (["get"],):
-        subprocess.run(["taskset", "-c", cores, ringbench, *command, f"--target={url}", "--duration=1s", "--json"],
+        subprocess.run(["taskset", "-c", cores, ringbench, *command, f"--target={url}", "--duration=1s", "--ignore-quota", "--json"],
                        check=True, stdout=subprocess.DEVNULL)
 
 
