@@ -22,8 +22,9 @@ pub struct Ringbench {
 }
 
 impl Ringbench {
+    /// Builds `ringbench`, unless `RINGBENCH` names it.
     pub fn build(programs: &Programs) -> Ringbench {
-        Ringbench::at(build_program("ringbench"), programs)
+        Ringbench::at(std::env::var_os("RINGBENCH").map_or_else(|| build_program("ringbench"), PathBuf::from), programs)
     }
 
     pub fn at(path: PathBuf, programs: &Programs) -> Ringbench {

@@ -42,6 +42,8 @@ pub struct Program {
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub ringd: Program,
+    /// Another build of ringd for comparisons, such as the last release.
+    pub earlier: Option<Program>,
     pub etcd: Option<Program>,
     /// The core to which ringd is pinned.
     pub core: usize,
@@ -63,9 +65,13 @@ impl Program {
         let flags = self.flags.iter().map(String::as_str).filter(|flag| *flag != "--enable-v2");
         Self {
             flags: flags.chain([LARGE_QUOTA, KUBEADM_SNAPSHOTS]).map(str::to_owned).collect(),
-            core: None,
-            ..self.clone()
+            ..self.on_all_cores()
         }
+    }
+
+    #[must_use]
+    pub fn on_all_cores(&self) -> Self {
+        Self { core: None, ..self.clone() }
     }
 
     fn command(&self) -> Command {
@@ -78,7 +84,7 @@ impl Program {
 }
 
 impl Programs {
-    /// Finds ringd (`RINGD_BIN`, or the one of this build) and etcd (in `PATH`).
+    /// Finds ringd (`RINGD_BIN`, or the one of this build), an earlier build (`EARLIER_BIN`) and etcd (in `PATH`).
     pub fn find(core: Option<usize>) -> Result<Programs, Error> {
         let cores = thread::available_parallelism()?.get();
         let core = core.unwrap_or(cores - 1);
@@ -94,7 +100,8 @@ impl Programs {
             control_group: None,
             start_limit: START_LIMIT,
         };
-        Ok(Programs { ringd: program(ringd, Some(core)), etcd: etcd.map(|p| program(p, None)), core, cores })
+        let earlier = std::env::var_os("EARLIER_BIN").map(|path| program(path.into(), Some(core)));
+        Ok(Programs { ringd: program(ringd, Some(core)), earlier, etcd: etcd.map(|p| program(p, None)), core, cores })
     }
 
     pub fn all_cores(&self) -> Vec<usize> {
