@@ -53,7 +53,8 @@ impl Bench<'_> {
 
         let mut table = Table::new(&["measurement", "ringd", "etcd", "ratio"]);
         for measure in measurements {
-            let cases = self.production_programs().map(|(_, program)| Case { bench: self, program, divisor });
+            let programs = [&self.programs.ringd].into_iter().chain(&self.programs.etcd);
+            let cases = programs.map(|program| Case { bench: self, program: program.as_in_production(), divisor });
             let sides: Vec<Rows> = cases.map(|case| measure(&case)).collect::<Result<_, _>>()?;
             for (at, (name, ringd)) in sides[0].iter().enumerate() {
                 let (ringd, etcd) = (Some(*ringd), sides.get(1).map(|rows| rows[at].1));

@@ -1,4 +1,4 @@
-//! Describes the machine, and counts the flushes of its disk.
+//! Describes the machine, and counts the writes and flushes of its disk.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,9 +8,12 @@ use std::process::Command;
 use ringd_testkit::bench::Error;
 use ringd_testkit::bench::servers::Programs;
 
-/// The position of "flush I/Os" in a block device's `stat` file. The kernel describes the file in
+/// The positions of "write sectors" and "flush I/Os" in a block device's `stat` file. The kernel describes the file in
 /// `Documentation/block/stat.rst`.
+const WRITTEN_FIELD: usize = 6;
 const FLUSH_FIELD: usize = 15;
+/// The unit of that file, whatever the sectors of the device are.
+const SECTOR_BYTES: u64 = 512;
 
 pub struct Device {
     pub name: String,
@@ -32,9 +35,19 @@ impl Device {
 
     /// The number of flush requests that the device has completed.
     pub fn flushes(&self) -> Result<u64, Error> {
+        self.count(FLUSH_FIELD)
+    }
+
+    /// The bytes of all writes that the device has completed. Unlike `write_bytes` of a process, they include the journal, and
+    /// not the pages that were dirty but never written. A loop device counts its own writes, and not those to its image.
+    pub fn written_bytes(&self) -> Result<u64, Error> {
+        Ok(self.count(WRITTEN_FIELD)? * SECTOR_BYTES)
+    }
+
+    fn count(&self, position: usize) -> Result<u64, Error> {
         let text = fs::read_to_string(&self.stat)?;
-        let field = text.split_ascii_whitespace().nth(FLUSH_FIELD);
-        Ok(field.ok_or("the kernel doesn't count the flushes of this device")?.parse()?)
+        let field = text.split_ascii_whitespace().nth(position);
+        Ok(field.ok_or("the kernel doesn't count the writes or flushes of this device")?.parse()?)
     }
 }
 
@@ -68,8 +81,9 @@ pub fn describe(dir: &Path, programs: &Programs, rounds: usize, seconds: f64) ->
     let memory = first_match("/proc/meminfo", "MemTotal").unwrap_or_else(unknown);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").map_or_else(|_| unknown(), |s| s.trim().to_owned());
     let cores = std::thread::available_parallelism()?;
-    let etcd = programs.etcd.as_ref().map_or_else(|| "not found".into(), |p| version(&p.path));
-    let ringd = version(&programs.ringd.path);
+    let etcd = programs.etcd.as_ref().map_or_else(|| "not measured".into(), |p| version(&p.path));
+    let earlier = programs.earlier.as_ref().map(|earlier| format!(" (earlier: {})", version(&earlier.path)));
+    let ringd = version(&programs.ringd.path) + &earlier.unwrap_or_default();
     Ok(format!(
         "# ringd and etcd on one machine\n\n\
          * CPU: {cpu}, {cores} cores; memory {memory}; Linux {kernel}; data on {}\n\

@@ -6,6 +6,9 @@
 //! `cargo bench --profile dist --bench end_to_end` measures everything. `-- --help` lists the options. `-- --only floor` compares ringd
 //! with a minimal event loop instead of etcd. `-- --only production` measures mutual TLS, long values and compactions, and
 //! `-- --only footprint` memory, idle time and restarts.
+//!
+//! `RINGD_BIN` and `RINGBENCH` name programs that are already built. With `EARLIER_BIN`, the part `production` also
+//! measures that build of ringd.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -16,6 +19,8 @@ mod machine;
 mod maintenance;
 mod minimal;
 mod production;
+mod target;
+mod turns;
 mod v3;
 
 use std::path::PathBuf;
@@ -36,8 +41,25 @@ const KEY_SPACES: [u64; 2] = [1, 10_000];
 /// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
-const PARTS: [&str; 11] =
-    ["get", "put", "v3", "v3-auth", "production", "footprint", "floor", "auth", "flushes", "sync", "cold"];
+const PARTS: [&str; 15] = [
+    "get",
+    "put",
+    "v3",
+    "v3-auth",
+    "production-writes",
+    "production-paced",
+    "production-memory",
+    "production-reads",
+    "production-floor",
+    "footprint",
+    "floor",
+    "auth",
+    "flushes",
+    "sync",
+    "cold",
+];
+/// Selects all parts whose names begin with it.
+const PRODUCTION: &str = "production";
 /// Another name of the part `floor`.
 const FLOOR_ALIAS: &str = "constant";
 /// The hidden argument that makes this program the server in [`minimal`], which sends recorded responses.
@@ -55,16 +77,25 @@ struct Options {
     /// Seconds per measurement
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
+    /// Seconds per measurement of `production-writes`, which must include several merges. `production-paced` takes three times as long
+    #[arg(long, default_value_t = 15.0)]
+    write_seconds: f64,
+    /// Writes per second of `production-paced`. All servers must sustain them
+    #[arg(long, default_value_t = 1500)]
+    rate: u32,
     /// Measure only these parts, separated by commas. `floor` compares ringd with a minimal event loop
     #[arg(long, value_delimiter = ',', value_parser = parts())]
     only: Vec<String>,
+    /// Leave out etcd
+    #[arg(long)]
+    no_etcd: bool,
     /// Also write the result to this file
     #[arg(long)]
     out: Option<PathBuf>,
     /// Directory for the data of the servers [default: cargo's directory for temporary files]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// File systems on loop devices on which the part `production` also measures one member. They need root. `none` skips them
+    /// File systems on loop devices on which the part `production-writes` also measures one member. They need root. `none` skips them
     #[arg(long, value_delimiter = ',', default_value = "ext4,xfs", value_parser = ["ext4", "xfs", "btrfs", "none"])]
     file_systems: Vec<String>,
     /// Core to which ringd is pinned [default: the last one]
@@ -79,14 +110,18 @@ struct Options {
 }
 
 fn parts() -> PossibleValuesParser {
-    PossibleValuesParser::new(
-        PARTS.map(PossibleValue::new).into_iter().chain([PossibleValue::new(FLOOR_ALIAS).hide(true)]),
-    )
+    let others = [PossibleValue::new(PRODUCTION), PossibleValue::new(FLOOR_ALIAS).hide(true)];
+    PossibleValuesParser::new(PARTS.map(PossibleValue::new).into_iter().chain(others))
 }
 
 impl Options {
     fn wants(&self, part: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|p| p == part || (p == FLOOR_ALIAS && part == "floor"))
+        let selects = |name: &String| match name.as_str() {
+            PRODUCTION => part.starts_with(PRODUCTION),
+            FLOOR_ALIAS => part == "floor",
+            name => name == part,
+        };
+        self.only.is_empty() || self.only.iter().any(selects)
     }
 }
 
@@ -100,7 +135,7 @@ fn main() -> ExitCode {
 
     let mut options = Options::parse_from(args);
     if options.quick {
-        (options.rounds, options.seconds) = (1, 0.5);
+        (options.rounds, options.seconds, options.write_seconds) = (1, 0.5, 1.5);
     }
     bench::run("end_to_end", options.bench, options.out.as_deref(), || measure(&options))
 }
@@ -115,14 +150,17 @@ struct Bench<'a> {
 
 fn measure(options: &Options) -> Result<String, Error> {
     let mut programs = Programs::find(options.core)?;
-    programs.ringd.flags.extend(options.ring.iter().map(|ring| format!("--ringd-ring={ring}")));
+    programs.etcd.take_if(|_| options.no_etcd);
+    for program in [&mut programs.ringd].into_iter().chain(&mut programs.earlier) {
+        program.flags.extend(options.ring.iter().map(|ring| format!("--ringd-ring={ring}")));
+    }
     let load = Load { ringbench: Ringbench::build(&programs), seconds: options.seconds };
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     std::fs::create_dir_all(&parent)?;
     let dir = tempfile::Builder::new().prefix("end-to-end-").tempdir_in(&parent)?;
     let bench = Bench { options, programs, load, dir: dir.path().to_owned() };
     let mut out = machine::describe(&bench.dir, &bench.programs, options.rounds, options.seconds)?;
-    if bench.programs.etcd.is_none() {
+    if bench.programs.etcd.is_none() && !options.no_etcd {
         let line = "etcd is not in PATH: only ringd is measured";
         eprintln!("end_to_end: {line}");
         out.push_str(&format!("\n{line}.\n"));
@@ -156,7 +194,11 @@ impl Bench<'_> {
             "floor" => self.floor(),
             "v3" => self.v3(),
             "v3-auth" => self.v3_auth(),
-            "production" => self.production(),
+            "production-writes" => self.production_writes(),
+            "production-paced" => self.production_paced(),
+            "production-memory" => self.production_memory(),
+            "production-reads" => self.production_reads(),
+            "production-floor" => self.production_floor(),
             "footprint" => self.footprint(),
             "auth" => self.auth(),
             "flushes" => self.flushes(),

@@ -58,6 +58,10 @@ pub fn status(address: SocketAddr) -> Result<Value, Error> {
     call(address, "/v3/maintenance/status", "{}")
 }
 
+pub fn revision(address: SocketAddr) -> Result<u64, Error> {
+    Ok(status(address)?["header"]["revision"].as_str().ok_or("no revision")?.parse()?)
+}
+
 /// Waits for `time`. Returns false as soon as the sender of `end` is dropped.
 fn continues_after(time: Duration, end: &Receiver<()>) -> bool {
     end.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
@@ -66,7 +70,7 @@ fn continues_after(time: Duration, end: &Receiver<()>) -> bool {
 fn compact_regularly(address: SocketAddr, rule: Compactions, end: &Receiver<()>) -> Result<(), Error> {
     let (mut due, mut compacted) = (Instant::now() + rule.period, 0);
     while continues_after(due.saturating_duration_since(Instant::now()), end) {
-        let revision: u64 = status(address)?["header"]["revision"].as_str().ok_or("no revision")?.parse()?;
+        let revision = revision(address)?;
         if revision >= compacted + rule.writes {
             call(address, "/v3/kv/compaction", &format!(r#"{{"revision":{revision}}}"#))?;
             compacted = revision;

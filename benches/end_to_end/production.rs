@@ -1,153 +1,223 @@
-//! Measures a load like that of a production cluster: mutual TLS, several calls on each connection, long values, regular
-//! compactions, kubeadm's flags, and members that were restarted. Compares ringd, etcd and the [minimal server](crate::minimal),
-//! with one member and with three.
+//! Measures a load like that of a production cluster: mutual TLS, several calls on each connection, long values, compactions,
+//! kubeadm's flags, and members that were restarted. Compares ringd with an earlier build, with etcd and with the
+//! [minimal server](crate::minimal).
 
-use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ringd_storage::payload::protobuf::push_bytes;
+use ringd_testkit::LoopDisk;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::bench::Error;
-use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program, cpu_time, process_figure, request, wait_until_idle};
-use ringd_testkit::bench::ringbench::figure;
+use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program, wait_until_idle};
 use ringd_testkit::bench::servers::{self, Server};
-use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
-use ringd_testkit::{LoopDisk, metric};
 
-use crate::floor::call_response;
-use crate::load::error_note;
-use crate::machine::Device;
-use crate::maintenance::{CALL_LIMIT, Compactions, save_all, status, with_compactions};
+use crate::maintenance::{Compactions, revision, with_compactions};
+use crate::target::{CONNECTIONS, KEYS, STREAMS, Sample, Target, VALUE_BYTES, keys};
+use crate::turns::{Comparison, Turn};
 use crate::{Bench, MINIMAL_SERVER, minimal};
 
-const CONNECTIONS: u64 = 8;
-const STREAMS: u64 = 16;
-const VALUE_BYTES: u64 = 4 << 10;
-const KEYS: u64 = 10_000;
-/// The number of keys in a list of 10 MB.
-const LISTED_KEYS: u64 = 2500;
-/// The time between two compactions. Measurements that are too short for [`COMPACTIONS_MIN`] compact more often.
-const COMPACTION_PERIOD: Duration = Duration::from_secs(5);
-const COMPACTIONS_MIN: u32 = 3;
+/// The arguments of `ringbench` for a list of 10 MB.
+const LISTED_KEYS: &str = "--prefix /listed --key-space 2500";
+/// The time between two frequent compactions.
+const COMPACTION_PERIOD: Duration = Duration::from_secs(1);
+/// A load at a fixed rate is slower, and so lasts this many times as long as one at the highest rate.
+const PACED_FACTOR: f64 = 3.0;
+/// The only compaction at a fixed rate follows after this share of the time.
+const PACED_COMPACTION_SHARE: f64 = 2.0 / 3.0;
+/// The number of updates without a compaction, after which the memory is measured.
+const UPDATES: u64 = 100_000;
+const UPDATES_QUICK: u64 = 5000;
+/// The time in which a member may save these updates, and return their memory to the system.
+const RELEASE_TIME: Duration = Duration::from_secs(10);
 /// The size of a loop device.
 const IMAGE_BYTES: u64 = 16 << 30;
 
-/// The results of one run of `ringbench`.
-#[derive(Clone, Copy, Debug)]
-struct Sample {
-    requests: f64,
-    per_second: f64,
-    /// The processor time of all members per request.
-    cpu_us: f64,
-    p999_ms: f64,
-    errors: f64,
-}
-
-/// The results of one new cluster. Figures that weren't measured are NaN.
-#[derive(Clone, Copy, Debug)]
-struct Round {
-    writes: Sample,
-    reads: Sample,
-    tls_list_ms: f64,
-    plain_list_ms: f64,
-    /// The highest resident memory of a member during the writes.
-    peak_mib: f64,
-    /// The bytes that a member has written to the disk for each byte of a value.
-    written_per_byte: f64,
-    /// The flushes of the disk for each sync of a log.
-    flushes_per_batch: f64,
-    errors: f64,
-}
-
-/// The name of a row, the number of its decimal places, and its figure.
-type Row = (&'static str, usize, fn(&Round) -> f64);
-
-const WRITE_RATE: &str = "writes/s";
-const ROWS: [Row; 12] = [
-    (WRITE_RATE, 0, |round| round.writes.per_second),
-    ("CPU µs per write", 1, |round| round.writes.cpu_us),
-    ("p99.9 of writes, ms", 1, |round| round.writes.p999_ms),
-    ("peak memory at this rate, MiB", 0, |round| round.peak_mib),
-    ("bytes written per byte", 2, |round| round.written_per_byte),
-    ("flushes per batch", 2, |round| round.flushes_per_batch),
-    ("reads/s", 0, |round| round.reads.per_second),
-    ("CPU µs per read", 1, |round| round.reads.cpu_us),
-    ("p99.9 of reads, ms", 1, |round| round.reads.p999_ms),
-    ("CPU ms per list of 10 MB", 1, |round| round.tls_list_ms),
-    ("… without TLS", 1, |round| round.plain_list_ms),
-    ("… with TLS / without", 2, |round| round.tls_list_ms / round.plain_list_ms),
-];
-
-/// Running servers.
-struct Target<'a> {
-    bench: &'a Bench<'a>,
-    certificates: &'a CertificateFiles,
-    pids: Vec<u32>,
-    /// The addresses without TLS. The leader is the first.
-    addresses: Vec<SocketAddr>,
-    tls_url: String,
+/// A new cluster that has restarted with its keys.
+struct Filled<'a> {
+    target: Target<'a>,
+    cluster: Cluster,
+    dir: tempfile::TempDir,
 }
 
 impl Bench<'_> {
-    pub fn production(&self) -> Result<String, Error> {
-        let certificates = CertificateFiles::new();
-        let mut table = Table::new(&[
-            "members",
-            "file system",
-            "measurement",
-            "ringd",
-            "etcd",
-            "ratio",
-            "bare loop",
-            "ratio",
-            "goal",
-        ]);
-        let mut errors = Vec::new();
-        let mut compare = |members: usize, file_system: &str, dir: &Path| {
-            let rounds = self.production_rounds(members, dir, &certificates)?;
-            for (name, digits, figure) in ROWS {
-                let [ringd, etcd, bare] = rounds
-                    .each_ref()
-                    .map(|rounds| median(rounds.iter().map(figure).filter(|it| it.is_finite()).collect()));
-                let goal = if (name, members) == (WRITE_RATE, MEMBERS) { Goal::AtLeast(6.0) } else { Goal::None };
-                let beside = |other| [number(other, digits), times(ratio(ringd, other))];
-                let first = [members.to_string(), file_system.to_owned(), name.to_owned(), number(ringd, digits)];
-                table.row([&first[..], &beside(etcd), &beside(bare), &[goal.verdict(ratio(ringd, etcd))]].concat());
-            }
-            errors.extend(rounds.iter().flatten().map(|round| round.errors));
-            Ok::<_, Error>(())
-        };
+    /// The highest rate of writes, with frequent compactions.
+    pub fn production_writes(&self) -> Result<String, Error> {
+        let seconds = self.options.write_seconds;
+        let measure = |filled: &mut Filled<'_>| filled.measure_writes("", seconds, COMPACTION_PERIOD);
 
+        let mut comparison = self.production_comparison();
         for members in [1, MEMBERS] {
-            compare(members, "of --dir", &self.dir)?;
+            self.compare(&mut comparison, &members.to_string(), (members, &self.dir), &[keys()], measure)?;
         }
         let mut skipped = String::new();
         for name in self.options.file_systems.iter().filter(|name| *name != "none") {
+            let subject = format!("1, {name} on a loop device");
             match self.loop_disk(name)? {
-                Some(disk) => compare(1, &format!("{name} on a loop device"), &disk.mount)?,
+                Some(disk) => self.compare(&mut comparison, &subject, (1, &disk.mount), &[keys()], measure)?,
                 None => skipped.push_str(&format!("\n{name} was skipped, because it needs root and mkfs.{name}.\n")),
             }
         }
 
-        Ok(format!(
-            "\n## Production load\n\nMutual TLS, {CONNECTIONS} connections × {STREAMS} calls to the leader, transactions on {KEYS} \
-             keys with values of {VALUE_BYTES} B, a compaction every {:.1} s, kubeadm's --snapshot-count, and a new cluster in each \
-             round, which restarts after its keys are written. The members and the load share all cores. \
-             CPU is the sum of all members. Memory is that of the largest member during the writes. Bytes \
-             written are those of an average member, for each byte of a value. Flushes include those for snapshots, for new \
-             segments and of other processes. The bare loop only does TLS, and one durable write per batch.\n\n{}{skipped}{}",
-            self.compaction_period().as_secs_f64(),
-            table.markdown(),
-            error_note(&errors)
-        ))
+        let method = format!(
+            "Transactions for {seconds} s, with a compaction every {COMPACTION_PERIOD:?}. CPU time is the sum of all members, and \
+             memory is that of the largest one. Bytes and flushes are those that the device has completed, also for other \
+             processes: they only count if nothing was written before the load."
+        );
+        Ok(section("Production writes", &method, &comparison) + &skipped)
     }
 
-    /// ringd, and etcd if it is installed.
-    pub fn production_programs(&self) -> impl Iterator<Item = (&'static str, servers::Program)> {
-        let both = [("ringd", Some(&self.programs.ringd)), ("etcd", self.programs.etcd.as_ref())];
-        both.into_iter().filter_map(|(name, program)| Some((name, program?.as_in_production())))
+    /// Equal work for all servers, with rare compactions as in Kubernetes.
+    pub fn production_paced(&self) -> Result<String, Error> {
+        let (rate, seconds) = (self.options.rate, self.options.write_seconds * PACED_FACTOR);
+        let period = Duration::from_secs_f64(seconds * PACED_COMPACTION_SHARE);
+        let measure = |filled: &mut Filled<'_>| filled.measure_writes(&format!("--rate {rate}"), seconds, period);
+
+        let mut comparison = self.production_comparison();
+        self.compare(&mut comparison, "1", (1, &self.dir), &[keys()], measure)?;
+        let method = format!(
+            "{rate} transactions per second for {seconds} s, with one compaction after {period:.0?}. Latencies count from the \
+             planned times. If a server has fewer writes, lower --rate."
+        );
+        Ok(section("Production writes at a fixed rate", &method, &comparison))
+    }
+
+    /// The memory before and after many updates, and the restart of a busy member.
+    pub fn production_memory(&self) -> Result<String, Error> {
+        let (updates, pause) =
+            if self.options.quick { (UPDATES_QUICK, Duration::ZERO) } else { (UPDATES, RELEASE_TIME) };
+        let measure = |filled: &mut Filled<'_>| {
+            let idle_mib = filled.target.resident_mib_at_rest()?;
+            let errors = filled.update(updates)?;
+            std::thread::sleep(pause);
+            let updated_mib = filled.target.resident_mib_at_rest()?;
+            let (writes, restart) = filled.restart_after_writes(self.options.seconds)?;
+
+            let figures = vec![
+                ("idle memory, MiB", 1, idle_mib),
+                ("… after the updates", 1, updated_mib),
+                ("restart after a kill under load, s", 2, restart.as_secs_f64()),
+            ];
+            Ok(Turn { figures, errors: errors + writes.errors })
+        };
+
+        let mut comparison = self.production_comparison();
+        self.compare(&mut comparison, "1", (1, &self.dir), &[keys()], measure)?;
+        let method = format!(
+            "Resident memory when the background work has ended, before and after {updates} updates without a compaction. The \
+             member is then killed at the end of {} s of writes with a compaction every {COMPACTION_PERIOD:?}.",
+            self.options.seconds
+        );
+        Ok(section("Production memory and restarts", &method, &comparison))
+    }
+
+    pub fn production_reads(&self) -> Result<String, Error> {
+        let seconds = self.options.seconds;
+        let measure = |Filled { target, .. }: &mut Filled<'_>| {
+            wait_until_idle(&target.pids)?;
+            let reads = target.run(&target.tls_url, &format!("get --no-fill {}", keys()), seconds)?;
+            let list = |url: &str| {
+                target.run(url, &format!("list --no-fill --clients 1 {LISTED_KEYS}"), seconds.clamp(1.0, 3.0))
+            };
+            let (tls, plain) = (list(&target.tls_url)?, list(&format!("http://{}", target.addresses[0]))?);
+
+            let figures = vec![
+                ("reads/s", 0, reads.per_second),
+                ("CPU µs per read", 1, reads.cpu_us),
+                ("p99.9 of reads, ms", 1, reads.p999_ms),
+                ("CPU ms per list of 10 MB", 1, tls.cpu_us / 1e3),
+                ("… without TLS", 1, plain.cpu_us / 1e3),
+            ];
+            Ok(Turn { figures, errors: reads.errors + tls.errors + plain.errors })
+        };
+
+        let (mut comparison, key_sets) = (self.production_comparison(), [keys(), LISTED_KEYS.to_owned()]);
+        for members in [1, MEMBERS] {
+            self.compare(&mut comparison, &members.to_string(), (members, &self.dir), &key_sets, measure)?;
+        }
+        Ok(section("Production reads", "CPU time is the sum of all members.", &comparison))
+    }
+
+    /// One member beside the minimal server, which sends its responses.
+    pub fn production_floor(&self) -> Result<String, Error> {
+        let title = "Production load beside a bare loop";
+        if cfg!(debug_assertions) {
+            return Ok(format!(
+                "\n## {title}\n\nskipped: the bare loop is part of this program, which isn't optimized\n"
+            ));
+        }
+
+        let (certificates, program) = (CertificateFiles::new(), self.programs.ringd.as_in_production());
+        let start = || self.filled(("ringd", &program), (1, &self.dir), &[keys()], &certificates);
+        let [read, write] = start()?.target.responses()?;
+
+        let (seconds, mut comparison) =
+            (self.options.seconds, Comparison::new("members", &["ringd", "bare loop"], self.options.rounds));
+        let run =
+            |target: &Target<'_>, work| target.run(&target.tls_url, &format!("{work} --no-fill {}", keys()), seconds);
+        comparison.add("1", |server| {
+            let [reads, writes] = if server == 0 {
+                let filled = start()?;
+                wait_until_idle(&filled.target.pids)?;
+                [run(&filled.target, "get")?, filled.update_with_compactions(seconds)?]
+            } else {
+                let bare =
+                    |work, response| self.with_bare_loop(work, response, &certificates, |target| run(target, work));
+                [bare("get", &read)?, bare("txn", &write)?]
+            };
+            let figures = vec![
+                ("writes/s", 0, writes.per_second),
+                ("CPU µs per write", 1, writes.cpu_us),
+                ("reads/s", 0, reads.per_second),
+                ("CPU µs per read", 1, reads.cpu_us),
+            ];
+            Ok(Turn { figures, errors: reads.errors + writes.errors })
+        })?;
+        Ok(section(title, "The bare loop only does TLS, and one durable write per batch.", &comparison))
+    }
+
+    /// ringd, and the earlier build and etcd if there are any.
+    fn production_programs(&self) -> impl Iterator<Item = (&'static str, servers::Program)> {
+        let servers::Programs { ringd, earlier, etcd, .. } = &self.programs;
+        let all = [("ringd", Some(ringd)), ("earlier", earlier.as_ref()), ("etcd", etcd.as_ref())];
+        all.into_iter().filter_map(|(name, program)| Some((name, program?.as_in_production())))
+    }
+
+    fn production_comparison(&self) -> Comparison {
+        let names: Vec<&str> = self.production_programs().map(|(name, _)| name).collect();
+        Comparison::new("members", &names, self.options.rounds)
+    }
+
+    /// Measures a new cluster of each program in each round. `place` has the number of members, and the parent of their data.
+    fn compare(
+        &self,
+        comparison: &mut Comparison,
+        subject: &str,
+        place: (usize, &Path),
+        key_sets: &[String],
+        measure: impl Fn(&mut Filled<'_>) -> Result<Turn, Error>,
+    ) -> Result<(), Error> {
+        let (certificates, programs) = (CertificateFiles::new(), self.production_programs().collect::<Vec<_>>());
+        comparison.add(subject, |server| {
+            let (name, program) = &programs[server];
+            measure(&mut self.filled((name, program), place, key_sets, &certificates)?)
+        })
+    }
+
+    fn filled<'a>(
+        &'a self,
+        (name, program): (&'static str, &servers::Program),
+        (members, parent): (usize, &Path),
+        key_sets: &[String],
+        certificates: &'a CertificateFiles,
+    ) -> Result<Filled<'a>, Error> {
+        let program = Program { name, path: program.path.clone(), flags: program.flags.clone() };
+        let (dir, ringbench) = (tempfile::tempdir_in(parent)?, &self.load.ringbench);
+        let mut cluster = Cluster::launch_with(&program, dir.path(), members, Some(certificates))?;
+        Target::of_cluster(ringbench, &cluster, members, certificates)?.fill(key_sets)?;
+
+        (0..members).for_each(|number| cluster.kill(number));
+        (0..members).try_for_each(|number| cluster.launch(number))?;
+        Ok(Filled { target: Target::of_cluster(ringbench, &cluster, members, certificates)?, cluster, dir })
     }
 
     /// A new file system on the disk of `--dir`. ext4 has a journal.
@@ -163,192 +233,64 @@ impl Bench<'_> {
         Ok(Some(LoopDisk::formatted_in(tempfile::tempdir_in(&self.dir)?, &command, IMAGE_BYTES)))
     }
 
-    /// The rounds of ringd, of etcd, and of the minimal server.
-    fn production_rounds(
+    /// Measures the minimal server with a result of [`Target::responses`].
+    fn with_bare_loop(
         &self,
-        members: usize,
-        parent: &Path,
+        work: &str,
+        response: &[u8],
         certificates: &CertificateFiles,
-    ) -> Result<[Vec<Round>; 3], Error> {
-        let of_cluster =
-            |(name, program): (_, servers::Program)| Program { name, path: program.path, flags: program.flags };
-        let programs: Vec<_> = self.production_programs().map(of_cluster).collect();
+        measure: impl FnOnce(&Target<'_>) -> Result<Sample, Error>,
+    ) -> Result<Sample, Error> {
+        let parent = tempfile::tempdir_in(&self.dir)?;
+        let dir = parent.path().join(work);
+        minimal::prepare(&dir, b"HTTP/1.1 204 No Content\r\n\r\n", response, work == "txn")?;
+        minimal::add_certificates(&dir, certificates)?;
+        let server = Server::start_self(None, MINIMAL_SERVER, dir.display())?;
 
-        let (dir, mut rounds) = (parent.join("production"), <[Vec<Round>; 3]>::default());
-        for round in 0..self.options.rounds {
-            for side in (round..).take(programs.len()).map(|turn| turn % programs.len()) {
-                let mut cluster = Cluster::launch_with(&programs[side], &dir, members, Some(certificates))?;
-                Target::of_cluster(self, &cluster, members, certificates)?.fill()?;
-                (0..members).for_each(|number| cluster.kill(number));
-                (0..members).try_for_each(|number| cluster.launch(number))?;
+        let (ringbench, tls_url) = (&self.load.ringbench, format!("https://{}", server.address));
+        measure(&Target { ringbench, certificates, pids: vec![server.pid()], addresses: Vec::new(), tls_url })
+    }
+}
 
-                let target = Target::of_cluster(self, &cluster, members, certificates)?;
-                rounds[side].push(target.measure(&dir)?);
+impl Filled<'_> {
+    fn measure_writes(&self, flags: &str, seconds: f64, period: Duration) -> Result<Turn, Error> {
+        self.target.measure_writes(self.dir.path(), flags, seconds, period)
+    }
 
-                let responses = (side == 0 && members == 1).then(|| target.responses()).transpose()?;
-                drop(cluster);
-                if let Some(responses) = responses {
-                    rounds[2].push(self.bare_round(&dir, &responses, certificates)?);
-                }
-                fs::remove_dir_all(&dir)?;
-            }
+    /// Makes `count` updates. Returns the number of errors.
+    fn update(&self, count: u64) -> Result<f64, Error> {
+        const SECONDS: u64 = 2;
+        let address = self.target.addresses[0];
+        let (end, mut errors) = (revision(address)? + count, 0.0);
+        // `ringbench` runs for a time, so its rate keeps it from making more updates.
+        while let rest @ 1.. = end.saturating_sub(revision(address)?) {
+            errors += self.target.update(&format!("--rate {}", rest.div_ceil(SECONDS)), SECONDS as f64)?.errors;
         }
-        Ok(rounds)
+        Ok(errors)
     }
 
-    /// Measures the minimal server with the result of [`Target::responses`].
-    fn bare_round(
-        &self,
-        dir: &Path,
-        [read, write]: &[Vec<u8>; 2],
-        certificates: &CertificateFiles,
-    ) -> Result<Round, Error> {
-        let run = |work: &str, response: &[u8]| {
-            let dir = dir.join(work);
-            minimal::prepare(&dir, b"HTTP/1.1 204 No Content\r\n\r\n", response, work == "txn")?;
-            minimal::add_certificates(&dir, certificates)?;
-            let server = Server::start_self(None, MINIMAL_SERVER, dir.display())?;
-
-            let tls_url = format!("https://{}", server.address);
-            let target = Target { bench: self, certificates, pids: vec![server.pid()], addresses: Vec::new(), tls_url };
-            target.run(&target.tls_url, &format!("{work} --no-fill {}", keys()), self.options.seconds)
-        };
-
-        let (reads, writes, none) = (run("get", read)?, run("txn", write)?, f64::NAN);
-        Ok(Round {
-            writes,
-            reads,
-            tls_list_ms: none,
-            plain_list_ms: none,
-            peak_mib: none,
-            written_per_byte: none,
-            flushes_per_batch: none,
-            errors: reads.errors + writes.errors,
-        })
+    fn update_with_compactions(&self, seconds: f64) -> Result<Sample, Error> {
+        let (Self { target, .. }, compactions) = (self, Compactions { period: COMPACTION_PERIOD, writes: 1 });
+        Ok(with_compactions(target.addresses[0], &target.pids, compactions, || target.update("", seconds))?.0)
     }
 
-    fn compaction_period(&self) -> Duration {
-        COMPACTION_PERIOD.min(Duration::from_secs_f64(self.options.seconds) / (COMPACTIONS_MIN + 1))
+    /// Kills the only member at the end of its writes. Also returns the time from its start until it is healthy.
+    fn restart_after_writes(&mut self, seconds: f64) -> Result<(Sample, Duration), Error> {
+        let writes = self.update_with_compactions(seconds)?;
+        self.cluster.kill(0);
+
+        let start = Instant::now();
+        self.cluster.launch(0)?;
+        self.cluster.wait_until_healthy()?;
+        Ok((writes, start.elapsed()))
     }
 }
 
-/// The arguments of `ringbench` for the calls and the keys.
-fn keys() -> String {
-    format!("--clients {CONNECTIONS} --streams {STREAMS} --key-space {KEYS}")
-}
-
-fn listed_keys() -> String {
-    format!("--prefix /listed --key-space {LISTED_KEYS}")
-}
-
-impl<'a> Target<'a> {
-    fn of_cluster(
-        bench: &'a Bench<'a>,
-        cluster: &Cluster,
-        members: usize,
-        certificates: &'a CertificateFiles,
-    ) -> Result<Self, Error> {
-        cluster.wait_until_healthy()?;
-        let is_leader = |number: &usize| {
-            status(cluster.client(*number)).is_ok_and(|status| status["leader"] == status["header"]["member_id"])
-        };
-        let leader = (0..members).find(is_leader).ok_or("the cluster has no leader")?;
-
-        Ok(Target {
-            bench,
-            certificates,
-            pids: (0..members).map(|number| cluster.pid(number)).collect::<Result<_, _>>()?,
-            addresses: (leader..).take(members).map(|number| cluster.client(number % members)).collect(),
-            tls_url: cluster.tls_url(leader).ok_or("the cluster doesn't use TLS")?,
-        })
-    }
-
-    /// The frames of the responses to a read and to a write.
-    fn responses(&self) -> Result<[Vec<u8>; 2], Error> {
-        let field = |number, content: &[u8]| {
-            let mut message = Vec::new();
-            push_bytes(&mut message, number, content);
-            message
-        };
-        let key = field(1, b"/ringbench/k00000000");
-        let put = [key.clone(), field(2, &[b'v'; VALUE_BYTES as usize])].concat();
-
-        let write = call_response(self.addresses[0], "/etcdserverpb.KV/Txn", &field(2, &field(2, &put)))?;
-        Ok([call_response(self.addresses[0], "/etcdserverpb.KV/Range", &key)?, write])
-    }
-
-    /// Writes the keys, and waits until a snapshot has them.
-    fn fill(&self) -> Result<(), Error> {
-        self.run(&self.tls_url, &format!("get {}", keys()), 0.1)?;
-        self.run(&self.tls_url, &format!("get {}", listed_keys()), 0.1)?;
-        self.addresses.iter().try_for_each(|address| save_all(*address))?;
-        wait_until_idle(&self.pids)
-    }
-
-    /// Reads come first, so that the compactions after the writes don't count as their processor time.
-    fn measure(&self, dir: &Path) -> Result<Round, Error> {
-        let (keys, listed, address) = (keys(), listed_keys(), self.addresses[0]);
-        wait_until_idle(&self.pids)?;
-
-        let seconds = self.bench.options.seconds;
-        let reads = self.run(&self.tls_url, &format!("get --no-fill {keys}"), seconds)?;
-        let list = format!("list --no-fill --clients 1 {listed}");
-        let tls_lists = self.run(&self.tls_url, &list, seconds.clamp(1.0, 3.0))?;
-        let plain_lists = self.run(&format!("http://{address}"), &list, seconds.clamp(1.0, 3.0))?;
-
-        let (written_before, period) = (self.written_bytes()?, self.bench.compaction_period());
-        let (pids, device) = (&self.pids, Device::of(dir)?);
-        let flushes = || device.as_ref().map_or(Ok(f64::NAN), |device| device.flushes().map(|count| count as f64));
-        let (flushes_before, batches_before) = (flushes()?, self.batches()?);
-        let write = || self.run(&self.tls_url, &format!("txn --no-fill {keys}"), seconds);
-        let (writes, peak_mib) = with_compactions(address, pids, Compactions { period, writes: 1 }, write)?;
-
-        let written = (self.written_bytes()? - written_before) / self.pids.len() as f64;
-        Ok(Round {
-            writes,
-            reads,
-            tls_list_ms: tls_lists.cpu_us / 1e3,
-            plain_list_ms: plain_lists.cpu_us / 1e3,
-            peak_mib,
-            written_per_byte: written / (writes.requests * VALUE_BYTES as f64),
-            flushes_per_batch: (flushes()? - flushes_before) / (self.batches()? - batches_before),
-            errors: [writes, reads, tls_lists, plain_lists].iter().map(|sample| sample.errors).sum(),
-        })
-    }
-
-    /// The number of syncs of all logs.
-    fn batches(&self) -> Result<f64, Error> {
-        let of_member = |address: &SocketAddr| {
-            let (_, text) = request(*address, "GET", "/metrics", "", CALL_LIMIT)?;
-            Ok(metric(&text, "etcd_disk_wal_fsync_duration_seconds_count"))
-        };
-        self.addresses.iter().map(of_member).sum()
-    }
-
-    /// Runs `ringbench v3`. There is no warm-up, because the processor time of the members includes all requests.
-    fn run(&self, url: &str, arguments: &str, seconds: f64) -> Result<Sample, Error> {
-        let cpu = || self.pids.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration, Error>>();
-        let before = cpu()?;
-        let report = self.bench.load.ringbench.report(false, |ringbench| {
-            ringbench.arg("v3").args(arguments.split(' ')).args(["--target", url, "--warmup", "0s"]);
-            ringbench.args(["--duration", &format!("{seconds}s"), "--value-size", &VALUE_BYTES.to_string()]);
-            for (flag, file) in [("--cacert", "ca.crt"), ("--cert", "good.crt"), ("--key", "good.key")] {
-                ringbench.arg(flag).arg(self.certificates.path(file));
-            }
-        })?;
-
-        let requests = figure(&report["requests"])?;
-        Ok(Sample {
-            requests,
-            per_second: figure(&report["requests_per_second"])?,
-            cpu_us: cpu()?.saturating_sub(before).as_secs_f64() * 1e6 / requests,
-            p999_ms: figure(&report["latency_us"]["p99.9"])? / 1e3,
-            errors: figure(&report["errors"]["total"])?,
-        })
-    }
-
-    /// The bytes that all members have written to the disk, or have changed in the page cache.
-    fn written_bytes(&self) -> Result<f64, Error> {
-        self.pids.iter().map(|pid| process_figure(*pid, "io", "write_bytes:")).sum()
-    }
+fn section(title: &str, method: &str, comparison: &Comparison) -> String {
+    format!(
+        "\n## {title}\n\nMutual TLS, {CONNECTIONS} connections × {STREAMS} calls to the leader, {KEYS} keys with values of \
+         {VALUE_BYTES} B, kubeadm's --snapshot-count, and a new cluster in each turn, which restarts after its keys are written. \
+         The members and the load share all cores. {method}\n\n{}",
+        comparison.markdown()
+    )
 }
