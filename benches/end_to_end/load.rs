@@ -83,17 +83,29 @@ impl Load {
 
     /// Like [`Load::run_v3`], but `ringbench` never sleeps. The keys must exist.
     pub fn run_v3_awake(&self, server: &Server, work: &V3Work) -> Result<Sample, Error> {
-        self.run_v3_with(server, &["--spin", "--no-fill"], work, self.seconds)
+        self.run_v3_with(server, &["--spin", "--no-fill"], work, self.seconds, WARMUP_SHARE)
+    }
+
+    /// Measures the v3 API so that the report counts every request. The keys must exist.
+    pub fn run_v3_without_warmup(&self, server: &Server, work: &V3Work, seconds: f64) -> Result<Sample, Error> {
+        self.run_v3_with(server, &["--no-fill"], work, seconds, 0.0)
     }
 
     /// Like [`Load::run_v3`], as the user `NAME:PASSWORD`, who sends a token with each request.
     pub fn run_v3_as(&self, server: &Server, user: Option<&str>, work: &V3Work, fill: bool) -> Result<Sample, Error> {
         let mut flags: Vec<&str> = user.into_iter().flat_map(|user| ["--user", user]).collect();
         flags.extend((!fill).then_some("--no-fill"));
-        self.run_v3_with(server, &flags, work, if fill { 0.1 } else { self.seconds })
+        self.run_v3_with(server, &flags, work, if fill { 0.1 } else { self.seconds }, WARMUP_SHARE)
     }
 
-    fn run_v3_with(&self, server: &Server, flags: &[&str], work: &V3Work, seconds: f64) -> Result<Sample, Error> {
+    fn run_v3_with(
+        &self,
+        server: &Server,
+        flags: &[&str],
+        work: &V3Work,
+        seconds: f64,
+        warmup_share: f64,
+    ) -> Result<Sample, Error> {
         let (streams, writers) = (work.streams.to_string(), work.writers.to_string());
         let command = [&["v3", work.name, "--streams", &streams, "--writers", &writers], flags].concat();
         self.measure_values(
@@ -101,7 +113,7 @@ impl Load {
             &command,
             (work.clients, work.keys, work.value_size),
             seconds,
-            seconds * WARMUP_SHARE,
+            seconds * warmup_share,
         )
     }
 

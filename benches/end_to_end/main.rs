@@ -5,10 +5,10 @@
 //!
 //! `cargo bench --profile dist --bench end_to_end` measures everything. `-- --help` lists the options. `-- --only floor` compares ringd
 //! with a minimal event loop instead of etcd. `-- --only production` measures mutual TLS, long values and compactions, and
-//! `-- --only footprint` memory, idle time and restarts.
+//! `-- --only footprint` memory, idle time and restarts. `-- --only valkey` compares ringd with Valkey.
 //!
-//! `RINGD_BIN` and `RINGBENCH` name programs that are already built. With `EARLIER_BIN`, the part `production` also
-//! measures that build of ringd.
+//! `RINGD_BIN` and `RINGBENCH` name programs that are already built. With `EARLIER_BIN`, the parts `production` and `valkey` also
+//! measure that build of ringd.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -22,6 +22,7 @@ mod production;
 mod target;
 mod turns;
 mod v3;
+mod valkey;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,7 +42,7 @@ const KEY_SPACES: [u64; 2] = [1, 10_000];
 /// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
-const PARTS: [&str; 15] = [
+const PARTS: [&str; 16] = [
     "get",
     "put",
     "v3",
@@ -51,6 +52,7 @@ const PARTS: [&str; 15] = [
     "production-memory",
     "production-reads",
     "production-floor",
+    "valkey",
     "footprint",
     "floor",
     "auth",
@@ -199,6 +201,7 @@ impl Bench<'_> {
             "production-memory" => self.production_memory(),
             "production-reads" => self.production_reads(),
             "production-floor" => self.production_floor(),
+            "valkey" => self.valkey(),
             "footprint" => self.footprint(),
             "auth" => self.auth(),
             "flushes" => self.flushes(),

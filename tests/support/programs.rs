@@ -23,7 +23,7 @@ pub fn ringd_program() -> PathBuf {
 }
 
 /// The first file with this name in the directories of `PATH`.
-pub(crate) fn find_in_path(name: &str) -> Option<PathBuf> {
+pub fn find_in_path(name: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|file| file.is_file())
 }

@@ -217,12 +217,12 @@ impl Cluster {
     }
 }
 
-/// The user and system time of a process.
+/// The user and system time of a process, and of its children that have ended.
 pub fn cpu_time(pid: u32) -> Result<Duration, Error> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The process name is in parentheses and may contain spaces. utime and stime are the fields 14 and 15 of the line.
+    // The process name is in parentheses and may contain spaces. The times are the fields 14 to 17 of the line.
     let fields = stat.rsplit_once(')').ok_or("no process name")?.1.split_ascii_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
+    let ticks: u64 = fields.skip(11).take(4).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
