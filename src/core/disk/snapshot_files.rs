@@ -251,6 +251,7 @@ impl<M: Medium> SnapshotFiles<M> {
     /// Frees the saved values that a turn has replaced, and checks whether further values can leave or enter the memory.
     pub(crate) fn note_memory(&mut self, node: &mut Node) {
         self.has_work |= node.mvcc_mut().release_some().is_more()
+            || node.mvcc().is_repacking()
             || self.is_load_due(node)
             || node.mvcc().may_have_replaced_values()
                 && self.layers.values().any(|state| *state == LayerState::Unplaced);
@@ -433,6 +434,9 @@ impl<M: Medium> SnapshotFiles<M> {
             } else {
                 Step::Read(ReadJob(Task::Batch(versions, self.all())))
             };
+        }
+        if node.mvcc_mut().repack_some().is_more() {
+            return Step::Again;
         }
         self.has_work = false;
         Step::Idle

@@ -198,6 +198,11 @@ impl KeyValue {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
+    /// The same bytes in a new allocation.
+    pub(super) fn copied(&self) -> Self {
+        Self(self.stored().into())
+    }
+
     /// Whether clones of this version exist.
     pub(crate) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > 1

@@ -10,6 +10,7 @@
 //! | `index`, `versions`, `shortcuts`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `release`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
+//! | `repack` | copies of values that let the allocator return memory |
 //! | `lease`, `leased_keys`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `etcd` | the rules for etcd's entries |
@@ -64,6 +65,7 @@ mod queues;
 mod range;
 mod record;
 mod release;
+mod repack;
 #[doc(hidden)]
 pub mod request;
 mod response;
@@ -117,6 +119,7 @@ use paged_lists::PagedLists;
 use progress::{STEP, UnfinishedCommand};
 use queues::Queues;
 use release::Release;
+use repack::Repack;
 use versions::Versions;
 use watch::KeyWatchers;
 
@@ -186,6 +189,7 @@ pub struct Mvcc {
     queues: RefCell<Queues>,
     lists: RefCell<PagedLists>,
     release: Release,
+    repack: Repack,
 }
 
 /// A snapshot that is being written.
@@ -258,6 +262,7 @@ impl Mvcc {
             queues: RefCell::new(Queues::new(hash_seed)),
             lists: RefCell::default(),
             release: Release::default(),
+            repack: Repack::default(),
         }
     }
 
@@ -398,11 +403,12 @@ impl Mvcc {
         self.leases.tick(passed, tick_max, self.revision);
     }
 
-    /// Advances the clock of holds, queues and paged lists.
+    /// Advances the clock of holds, queues, paged lists and the memory of values.
     pub(crate) fn tick_readers(&mut self, passed: Duration) {
         self.versions.holds.tick(passed, self.compacted);
         self.queues.get_mut().tick(passed);
         self.tick_release(passed);
+        self.tick_repack(passed);
     }
 
     /// Reports that this member leads in `term` and has applied all entries of earlier terms, or with `None` that it doesn't

@@ -280,6 +280,12 @@ impl Versions {
         self.files.remove(&old);
     }
 
+    /// Moves the bytes of a version to a new allocation.
+    pub(super) fn reallocate(&mut self, id: u32) {
+        debug_assert!(!self.all[id].kv.is_shared(), "only the clones of this allocation keep its file in use");
+        self.all[id].kv = self.all[id].kv.copied();
+    }
+
     /// The remembered location of a value that is also in memory.
     #[inline]
     pub(super) fn copy_of(&self, id: u32) -> Option<ValueLocation> {

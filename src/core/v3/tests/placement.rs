@@ -354,3 +354,30 @@ fn a_hash_reads_each_value_once() {
     }
     assert_eq!(provided, KEYS as usize);
 }
+
+#[test]
+fn current_values_are_copied_once_after_many_others_have_left() {
+    let (mut store, mut files) = saved();
+    let addresses =
+        |store: &Mvcc| -> Vec<_> { (0..10).map(|key| store.newest(&[b'k', key]).unwrap().stored().as_ptr()).collect() };
+    let wait = |store: &mut Mvcc| (0..4).for_each(|_| store.tick_readers(Duration::from_secs(1)));
+
+    (0..50).for_each(|number| put_long(&mut store, number % 10));
+    wait(&mut store);
+    assert!(!store.is_repacking());
+    files.save(&mut store);
+    files.place(&mut store, false);
+    assert_eq!(long_values(&mut store), 10);
+
+    let (before, memory, shared) = (addresses(&store), store.memory(), store.newest(b"k\0").unwrap().clone());
+    wait(&mut store);
+    let slices = std::iter::repeat_with(|| store.repack_some()).take_while(|step| step.is_more()).count();
+    let moved = addresses(&store).into_iter().zip(before).filter(|(now, before)| now != before).count();
+    assert!(slices >= 4 && moved == 9, "{moved} values in {slices} slices");
+    assert!(store.newest(b"k\0").unwrap().is_same(&shared) && store.memory() == memory);
+
+    wait(&mut store);
+    assert!(!store.is_repacking());
+    put_long(&mut store, 1);
+    assert_eq!(long_values(&mut store), 10, "the copy in the file is still known");
+}
