@@ -110,7 +110,11 @@ impl Detection {
                 "auto-bootstrap,follower-limit,small-member,values-on-disk",
                 "etcd's directory lacks",
             ),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 973, "", "etcd can't read"),
+            Mutation::SendAllToEtcd => seed(
+                FIRST_TAKEOVER_SEED + 711,
+                "archive,comparisons,follower-limit,no-rejoin,retention,erasures,slow-readers",
+                "etcd can't read",
+            ),
             Mutation::TakeOverAtHandover => seed(
                 FIRST_TAKEOVER_SEED + 3,
                 "auto-bootstrap,few-events,follower-limit,prefix-quotas,short-history,short-log,short-turns,values-on-disk,erasures",
@@ -129,8 +133,8 @@ impl Detection {
                 "refuses a write for lack of space",
             ),
             ProgressMutation::CountAbsentMembers => (
-                1054,
-                "few-events,few-layers,no-rejoin,short-log,small-member,values-on-disk,slow-member,slow-readers",
+                132,
+                "few-events,few-layers,no-index,small-member,values-on-disk,slow-member,small-disks",
                 "although the quorum needs it",
             ),
             ProgressMutation::HandOverDuringCatchUp => {

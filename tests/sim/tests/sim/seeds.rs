@@ -37,7 +37,7 @@ const RUNS: [FixedRun; 15] = [
     ),
     (
         264,
-        "comparisons,few-layers,no-index,retention,short-log,small-memory,slow-readers,small-disks",
+        "comparisons,few-layers,no-index,retention,short-log,small-memory,many-clients,slow-readers,small-disks",
         &[Mark::SecondCluster],
     ),
     (24, "short-log,values-on-disk", &[]),
