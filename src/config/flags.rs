@@ -232,7 +232,7 @@ pub const FLAGS: &[Flag] = &[
     flag("name", Exact, "default", Member, Effective, "Name of this member. Every member of a cluster needs its own name."),
     flag("data-dir", Exact, "", Member, Effective, "Directory for the data of this member. The default is NAME.etcd in the working directory."),
     flag("wal-dir", Exact, "", Member, Effective, "Separate directory for the write-ahead log, for example on a faster disk."),
-    flag("snapshot-count", Uint, "100000", Member, Effective, "Number of log entries after which this member writes its next snapshot. From 10000 on, the count causes at most one snapshot in two seconds."),
+    flag("snapshot-count", Uint, "100000", Member, Effective, "Number of log entries after which this member writes its next snapshot. From 10000 on, the count causes at most one large snapshot in two seconds."),
     flag("snapshot-catchup-entries", Uint, "5000", Member, Effective, "Number of log entries that stay available after a snapshot, so that a slow follower can catch up without the snapshot."),
     flag("heartbeat-interval", Uint, "100", Member, Effective, "Interval between two heartbeats of the leader, in milliseconds."),
     flag("election-timeout", Uint, "1000", Member, Effective, "Time without a heartbeat after which a follower starts an election, in milliseconds: at least 5 heartbeat intervals, at most 50000."),

@@ -34,9 +34,9 @@ const COMPACT_STEP: u64 = 1024;
 const REMOVED_BYTES_MIN: u64 = 4 << 20;
 /// The same limit while the process is short of memory.
 const REMOVED_BYTES_SHORT: u64 = 1 << 20;
-/// The shortest time from one snapshot to the next one that only the number of entries calls for. The counts of kubeadm and etcd
-/// mean seconds for etcd, but ringd would write several snapshots each second, with values that a compaction is about to drop. A
-/// start replays the entries of this time in less than a second.
+/// How long after the last snapshot the number of entries causes only a cheap one. The counts of kubeadm and etcd mean seconds for
+/// etcd, but ringd would write several snapshots each second, with values that a compaction is about to drop. A start replays the
+/// entries of this time in about a second.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// A smaller [`SnapshotPolicy::entries`] asks for frequent snapshots, so [`INTERVAL_MIN`] doesn't apply.
 const PACED_ENTRIES_MIN: u64 = 10_000;
@@ -44,7 +44,7 @@ const PACED_ENTRIES_MIN: u64 = 10_000;
 /// When a node creates snapshots, and how much of the log remains.
 #[derive(Clone, Debug)]
 pub struct SnapshotPolicy {
-    /// Number of applied entries between two snapshots. Zero means one. From 10,000 on, two seconds must pass, too.
+    /// Number of applied entries between two snapshots. Zero means one. From 10,000 on, a large snapshot also waits for two seconds.
     pub entries: u64,
     /// Size of the applied entries between two snapshots, for large entries. Limits the size of the log.
     pub bytes: u64,
@@ -269,7 +269,8 @@ impl Snapshots {
 
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || is_retry_due);
         let passed = config.heartbeat.saturating_mul(u32::try_from(*tick - self.started_at).unwrap_or(u32::MAX));
-        let is_early = self.policy.entries >= PACED_ENTRIES_MIN && passed < INTERVAL_MIN;
+        let is_cheap = machine.bytes() <= new_bytes / 2 && !machine.mvcc.has_compacted();
+        let is_early = self.policy.entries >= PACED_ENTRIES_MIN && passed < INTERVAL_MIN && !is_cheap;
         let is_log_long = new_entries >= self.policy.entries.max(1) && !is_early || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
         let for_log =

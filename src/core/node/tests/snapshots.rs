@@ -367,8 +367,8 @@ fn an_answer_without_an_index_ends_the_leadership_after_a_compaction() {
 }
 
 #[test]
-fn a_usual_count_of_entries_causes_one_snapshot_in_two_seconds() {
-    let ticks_until_snapshots = |entries: u32| {
+fn a_usual_count_of_entries_causes_one_large_snapshot_in_two_seconds() {
+    let ticks_until_snapshots = |entries: u32, keys: u32| {
         let mut cluster = TestCluster::with_leader(1);
         let mut config = config(1);
         config.snapshots = SnapshotPolicy { entries: entries.into(), bytes: u64::MAX, ..config.snapshots };
@@ -378,7 +378,7 @@ fn a_usual_count_of_entries_causes_one_snapshot_in_two_seconds() {
 
         [(); 2].map(|()| {
             for seq in 0..entries {
-                cluster.put(0, seq, "/k", "v", None);
+                cluster.put(0, seq, &format!("/{}", seq % keys), "v", None);
                 cluster.run();
             }
             let mut ticks = 0;
@@ -390,6 +390,7 @@ fn a_usual_count_of_entries_causes_one_snapshot_in_two_seconds() {
             ticks
         })
     };
-    assert_eq!(ticks_until_snapshots(10_000), [20, 20]);
-    assert_eq!(ticks_until_snapshots(1000), [0, 0]);
+    assert_eq!(ticks_until_snapshots(10_000, 10_000), [20, 20]);
+    assert_eq!(ticks_until_snapshots(10_000, 10), [0, 0]);
+    assert_eq!(ticks_until_snapshots(1000, 1000), [0, 0]);
 }
