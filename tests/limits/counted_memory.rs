@@ -1,6 +1,6 @@
 //! The limits of memory act on counts. If those are too low, the guard closes connections before any limit applies.
 
-use ringd::shell::clients::connection::engine::CONNECTION_BYTES;
+use ringd::shell::clients::connection::state::CONNECTION_BYTES;
 use ringd::shell::net::stream::IDLE_TLS_SESSION_BYTES;
 use ringd_messages::v3::*;
 use ringd_testkit::authority::CertificateFiles;

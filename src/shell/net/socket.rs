@@ -103,8 +103,8 @@ impl Socket {
         Self::adopt(accepted.await?)
     }
 
-    /// Whether a caller may make the next system call for a read itself. Only a read reports errors, each of which the kernel returns
-    /// once.
+    /// Whether a caller may make the next system call for a read itself. The kernel returns each error only once, so a socket with a
+    /// known error is left to a read. A reset that this call is the first to meet looks like the end of the input.
     pub fn may_receive_ahead(&self) -> bool {
         self.readiness.has_only_data() && self.received.borrow().is_empty()
     }

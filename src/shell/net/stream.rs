@@ -130,17 +130,20 @@ impl Stream {
         }
     }
 
-    /// Begins a write of `bytes` for a caller that makes the first system call itself. Returns the arguments of that call, after
-    /// which [`Self::end_write`] must follow.
-    pub fn begin_write<'a>(&'a mut self, bytes: &'a [u8]) -> (BorrowedFd<'a>, &'a [u8]) {
+    /// Begins a write of `bytes` for a caller that makes the first system call itself. [`Self::end_write`] must follow.
+    pub fn begin_write(&mut self, bytes: &[u8]) {
+        if let Self::Tls(secured) = self
+            && secured.accepted == 0
+        {
+            secured.accepted = secured.session.write(bytes);
+        }
+    }
+
+    /// The arguments of that system call.
+    pub fn begun_write<'a>(&'a mut self, bytes: &'a [u8]) -> (BorrowedFd<'a>, &'a [u8]) {
         match self {
             Self::Plain(socket) => (Socket::as_fd(socket), bytes),
-            Self::Tls(secured) => {
-                if secured.accepted == 0 {
-                    secured.accepted = secured.session.write(bytes);
-                }
-                (secured.socket.as_fd(), secured.session.outgoing())
-            }
+            Self::Tls(secured) => (secured.socket.as_fd(), secured.session.outgoing()),
         }
     }
 
