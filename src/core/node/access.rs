@@ -48,6 +48,12 @@ impl Node {
         self.applied_per_turn = bytes;
     }
 
+    /// Lets snapshots wait as with a usual [`SnapshotPolicy::entries`](super::SnapshotPolicy::entries), for tests that have a small one.
+    #[doc(hidden)]
+    pub const fn pace_snapshots(&mut self) {
+        self.snapshots.is_paced = true;
+    }
+
     /// Reports whether the process is short of memory.
     pub const fn set_memory_short(&mut self, is_short: bool) {
         self.snapshots.resources.is_memory_short = is_short;

@@ -148,6 +148,8 @@ impl LongValues {
 #[derive(Debug)]
 pub(super) struct Snapshots {
     policy: SnapshotPolicy,
+    /// Whether [`INTERVAL_MIN`] applies.
+    pub(super) is_paced: bool,
     /// Number of ticks between a failure and the next attempt.
     retry_ticks: u64,
     phase: Phase,
@@ -181,6 +183,7 @@ impl Snapshots {
         log_end: RaftIndex,
     ) -> Self {
         Self {
+            is_paced: policy.entries >= PACED_ENTRIES_MIN,
             policy,
             retry_ticks,
             phase: Phase::Idle,
@@ -270,7 +273,7 @@ impl Snapshots {
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || is_retry_due);
         let passed = config.heartbeat.saturating_mul(u32::try_from(*tick - self.started_at).unwrap_or(u32::MAX));
         let is_cheap = machine.bytes() <= new_bytes / 2 && !machine.mvcc.has_compacted();
-        let is_early = self.policy.entries >= PACED_ENTRIES_MIN && passed < INTERVAL_MIN && !is_cheap;
+        let is_early = self.is_paced && passed < INTERVAL_MIN && !is_cheap;
         let is_log_long = new_entries >= self.policy.entries.max(1) && !is_early || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
         let for_log =

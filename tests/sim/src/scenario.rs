@@ -22,6 +22,7 @@ use ringd_storage::payload::{AlarmKind, KeyWrite, WriteMethod};
 use crate::config::RunConfig;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::DiskDamage;
+use crate::plan::{Feature, Plan};
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation, member};
 use crate::start::{StartFlags, name_of};
@@ -235,6 +236,9 @@ impl ScenarioRunner {
             burst: Vec::new(),
             watches: BTreeMap::new(),
         };
+        if words.iter().any(|word| word == "paced") {
+            runner.sim.plan = Plan::new(SEED, runner.sim.plan.features().chain([Feature::PacedSnapshots]));
+        }
         runner.sim.rejoins.is_on = !words.iter().any(|word| word == "no-rejoin");
         runner.sim.network.transfer_time = transfer_time.map(duration).transpose()?;
         runner.sim.network.has_slow_checks = words.iter().any(|word| word == "slow-check");

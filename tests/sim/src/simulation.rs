@@ -441,6 +441,9 @@ impl Simulation {
                 let notes = self.rejoin_notes(host);
                 let process = self.hosts[at].process.as_mut().expect("the process was started");
                 process.node.set_rejoin_notes(notes, self.rejoins.is_on);
+                if self.plan.has(Feature::PacedSnapshots) {
+                    process.node.pace_snapshots();
+                }
                 if self.starts.flags[at].is_forced {
                     process.node.set_forced();
                 }
