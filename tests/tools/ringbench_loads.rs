@@ -82,10 +82,17 @@ fn a_load_with_mostly_errors_fails() {
     let _server = instance.start();
     assert_eq!(instance.request("PUT", "/v2/keys/ringbench/k00000000", "value=1").status, 201);
 
+    let failures = || instance.request("GET", "/v2/stats/store", "").json()["getsFail"].as_u64().expect("a count");
     for load in ["get", "put --read-percent=100 --prefix=/empty"] {
-        let arguments = format!("{load} --no-fill --key-space=10 --clients=20 --duration=1s");
-        Load::start(&instance.client_url(), &arguments).wait().assert_failed_with("x 404: Key not found");
+        let (before, arguments) = (failures(), format!("{load} --no-fill --key-space=10 --clients=20 {PATIENT}"));
+        let running = Load::start(&instance.client_url(), &arguments);
+        wait_until("failed reads", || failures() > before + 500);
+        let result = running.interrupt().result;
+        assert!(result["problems"][0].as_str().is_some_and(|text| text.contains("x 404: Key not found")), "{result}");
     }
+
+    let ended = Load::start(&instance.client_url(), "get --no-fill --key-space=10 --duration=200ms").wait();
+    ended.assert_failed_with("request");
 }
 
 #[test]
