@@ -11,7 +11,7 @@ use ringd_storage::snapshot::Removal;
 
 use super::holds::Hold;
 use super::response::{Body, Rejection, Response};
-use super::versions::NONE;
+use super::versions::{NONE, PREFETCHED};
 use super::{FIRST_REVISION, Mvcc};
 
 /// Number of versions per slice, which takes about half a millisecond.
@@ -121,9 +121,12 @@ impl Mvcc {
     /// of operations. Call this method once per turn of the event loop.
     pub fn compact_some(&mut self) {
         self.spent = 0;
-        for _ in 0..COMPACT_STEP {
+        for step in 0..COMPACT_STEP {
             if !self.has_compacted() {
                 break;
+            }
+            if step.is_multiple_of(PREFETCHED) {
+                self.versions.prefetch_older(self.swept);
             }
 
             let id = self.versions.logged(self.swept);

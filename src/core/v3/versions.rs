@@ -31,6 +31,8 @@ use crate::step::Step;
 pub(super) const NONE: u32 = u32::MAX;
 /// Number of log entries per chunk.
 const CHUNK: usize = 4096;
+/// Number of versions that [`Versions::prefetch_older`] loads.
+pub(super) const PREFETCHED: usize = 32;
 const DELETED: u32 = 1 << 31;
 /// Memory of a version in addition to its [`KeyValue`]: its slot, its entry in the log, and its share of the index or the
 /// shortcuts.
@@ -418,6 +420,20 @@ impl Versions {
     pub(super) fn logged(&self, number: u64) -> u32 {
         let position = (number - self.first) as usize + self.skipped;
         self.log[position / CHUNK][position % CHUNK]
+    }
+
+    /// Loads the previous versions of the log entries from `first` on into the processor's cache. Each loop has independent loads, whose
+    /// misses overlap.
+    pub(super) fn prefetch_older(&self, first: u64) {
+        let mut olders = [NONE; PREFETCHED];
+        for (older, number) in olders.iter_mut().zip(first..self.end) {
+            *older = self.all[self.logged(number)].older;
+        }
+
+        let messages = olders.map(|id| if id == NONE { &[] } else { self.all[id].kv.stored() });
+        for message in messages {
+            std::hint::black_box(message.first().copied());
+        }
     }
 
     /// Removes the first log entry.
