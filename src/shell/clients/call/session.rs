@@ -1,6 +1,6 @@
 //! The calls of one connection: serves requests, processes results, and continues long responses.
 //!
-//! Nothing here waits. The transport of the connection (`transport`) passes requests, and `engine.rs` calls the
+//! Nothing here waits. The transport of the connection (`transport`) passes requests, and `connection` calls the
 //! transport again when the connection can continue.
 //!
 //! 1. Each call is answered as soon as its own result is available.

@@ -1,6 +1,6 @@
 //! Protocols between clients and the services: bytes to requests, and responses to bytes.
 //!
-//! A transport processes the input of a connection without waiting. `engine.rs` reads, sends, and calls the transport
+//! A transport processes the input of a connection without waiting. `connection` reads, sends, and calls the transport
 //! again.
 //!
 //! `http1` and `http2` have the two protocols, and `json` has the JSON gateway of the v3 API. `steering` moves gRPC clients
