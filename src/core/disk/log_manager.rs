@@ -320,6 +320,8 @@ pub struct LogManager<M: Medium> {
     /// The tail when the last job began.
     last_tail: Option<LiveSegment<M::File>>,
     has_lost_segment: bool,
+    /// See [`Self::take_lost_layer`].
+    has_lost_layer: bool,
 }
 
 impl<M: Medium> fmt::Debug for LogManager<M> {
@@ -393,6 +395,7 @@ impl<M: Medium> LogManager<M> {
             has_stray_files: false,
             last_tail: None,
             has_lost_segment: false,
+            has_lost_layer: false,
         }
     }
 
@@ -985,6 +988,11 @@ impl<M: Medium> LogManager<M> {
 
     const fn cannot_store(&self) -> bool {
         self.shortage.lacks_blocks || self.shortage.lacks_mirror_space || self.has_lost_segment
+    }
+
+    /// Whether a file of the newest snapshot was found missing since the last call.
+    pub(crate) const fn take_lost_layer(&mut self) -> bool {
+        std::mem::replace(&mut self.has_lost_layer, false)
     }
 
     /// Whether there was a [`PlanNotice::SegmentLost`]. Clients' writes are rejected from then on.

@@ -341,6 +341,33 @@ fn layers_are_merged_when_most_of_their_data_is_outdated() {
 }
 
 #[test]
+fn nothing_is_deleted_while_a_layer_of_the_newest_snapshot_is_missing() {
+    let mut member = LogHarness::new(None);
+    member.state_bytes = 3_000_000;
+    let save = |member: &mut LogHarness| {
+        assert!((0..10).all(|_| member.write(30_000, SizeChange::Unchanged)));
+        member.log.snapshot_begins();
+        member.save();
+        member.run_jobs();
+        member.base.unwrap().0
+    };
+    let whole = save(&mut member);
+    save(&mut member);
+    assert!(!member.log.take_lost_layer());
+
+    member.snapshots.remove(&snapshot_name(whole)).unwrap();
+    let first_entry = member.log.wal().first_entry();
+    for _ in 0..3 {
+        save(&mut member);
+        assert_eq!((member.log.take_lost_layer(), member.log.wal().first_entry()), (true, first_entry));
+    }
+
+    member.base = None;
+    save(&mut member);
+    assert!(!member.log.take_lost_layer() && member.log.wal().first_entry() > first_entry);
+}
+
+#[test]
 fn the_number_of_small_layers_is_limited() {
     let mut member = LogHarness::new(None);
     member.state_bytes = 10;

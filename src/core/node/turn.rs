@@ -50,6 +50,10 @@ impl<M: Medium> MemberCore<'_, M> {
             node.handle_input(Input::OldSnapshotsDeleted, *now);
         }
 
+        if log.take_lost_layer() {
+            node.handle_input(Input::SnapshotUnreadable, *now);
+        }
+
         node.shared.now = *now;
         let erased = ErasedFiles { log, snapshot: &mut node.snapshots.erasing, has_replaced: &|| files.has_replaced() };
         let (is_up_to_date, notices) = (node.start.is_published(), &mut node.early_effects.notices);

@@ -605,6 +605,10 @@ pub struct Kept {
 /// Snapshots after `newest` don't count, because recovery can't use them without a marker. Those that end before the entry
 /// `passed` are obsolete and removed, but others may be about to be installed. Callers pass the last applied entry, or 0 while
 /// this member writes a snapshot of its own. Returns `None` if there is no snapshot up to `newest`. This blocks.
+///
+/// # Errors
+/// Those of the medium, or [`io::ErrorKind::NotFound`] if a layer of the newest snapshot is missing. Nothing is removed then, because
+/// recovery needs the older snapshots and their log.
 pub fn retain<M: Medium>(
     medium: &M,
     max_snapshots: usize,
@@ -632,6 +636,8 @@ pub fn retain_with_history<M: Medium>(
     let mut bases = BTreeSet::new();
     // The next file of the mergeable snapshot.
     let mut layer = Some(mergeable);
+    // The next file of the newest snapshot.
+    let mut needed = found.last().map(|(marker, _)| *marker);
     // After a file that can't be read, no older file is removed, because it may be the base.
     let mut are_bases_known = true;
     for (marker, name) in found.iter().rev() {
@@ -639,12 +645,16 @@ pub fn retain_with_history<M: Medium>(
             unneeded.push((name, history_from.is_some_and(|from| marker.index >= from)));
             continue;
         }
+        let is_needed = needed.take_if(|needed| needed == marker).is_some();
         let Ok(file) = LayerReader::open(medium, name) else {
             are_bases_known = false;
             continue;
         };
         let base = file.meta().base.filter(|_| !mutation::is_on(Mutation::ForgetBase));
         bases.extend(base);
+        if is_needed {
+            needed = base;
+        }
         if layer == Some(*marker) {
             layer = base;
             kept.layers += 1;
@@ -653,6 +663,10 @@ pub fn retain_with_history<M: Medium>(
         }
     }
 
+    if let Some(missing) = needed {
+        let text = format!("{} is missing, on which the newest one is based", medium.path_of(&snapshot_name(missing)));
+        return Err(io::Error::new(io::ErrorKind::NotFound, text));
+    }
     if !unneeded.is_empty() {
         // A merged file may have replaced a layer. Its name must be durable before the layer's base is removed.
         medium.sync_dir()?;

@@ -302,7 +302,10 @@ impl<M: Medium> LogManager<M> {
                     self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove {error}")));
                 }
             }
-            FileTaskResult::DeleteSnapshots(result) => self.snapshots_deleted(result),
+            FileTaskResult::DeleteSnapshots(result) => {
+                self.snapshots_deleted(result);
+                return self.has_lost_layer;
+            }
             FileTaskResult::EraseSnapshots(before, result) => {
                 self.history.files_changed();
                 if let Err(error) = result {
@@ -382,7 +385,9 @@ impl<M: Medium> LogManager<M> {
             }
             Ok(None) => {}
             Err(error) => {
-                self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}")))
+                self.has_lost_layer = error.kind() == io::ErrorKind::NotFound;
+                let sequel = if self.has_lost_layer { "; a snapshot with the whole state follows" } else { "" };
+                self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}{sequel}")));
             }
         }
 
