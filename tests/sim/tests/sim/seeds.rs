@@ -12,7 +12,7 @@ type FixedRun = (u64, &'static str, &'static [Mark]);
 
 const UPGRADE: &str = "no-rejoin,short-turns,small-member,values-on-disk,defragments,upgrade";
 
-const RUNS: [FixedRun; 15] = [
+const RUNS: [FixedRun; 16] = [
     (4, "auto-bootstrap,comparisons,few-events,no-handover,no-index,short-turns,values-on-disk,growth", &[]),
     (
         6,
@@ -42,6 +42,7 @@ const RUNS: [FixedRun; 15] = [
     ),
     (24, "short-log,values-on-disk", &[]),
     (5, "quota,retention", &[]),
+    (24, "values-on-disk,paced-snapshots", &[]),
     // From format levels 1, 2, 6 and 7.
     (7, UPGRADE, &[Mark::Upgrade]),
     (19, UPGRADE, &[Mark::Upgrade]),
