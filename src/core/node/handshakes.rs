@@ -266,8 +266,10 @@ impl Node {
         self.removal.is_reported() && !start::shows_removal(own, round)
     }
 
+    /// A directory that etcd can still start with is never replaced. The stage alone doesn't tell, because a replay that begins before
+    /// the takeover passes through the trial again.
     #[must_use]
     pub fn follows_rejoin_rule(&self) -> bool {
-        self.handshakes.may_rejoin && !self.is_in_trial()
+        self.handshakes.may_rejoin && !(self.is_in_trial() && self.takeover.policy.is_way_back_open)
     }
 }

@@ -38,7 +38,8 @@ pub struct TakeoverPolicy {
     pub quota_bytes: u64,
     /// Whether `--enable-v2` is given.
     pub serves_v2: bool,
-    /// False after `--force-new-cluster` has exchanged the directories. An only voter then has nothing to wait for.
+    /// False if the directories were exchanged before the start: after a takeover, or by `--force-new-cluster`. An only voter then has
+    /// nothing to wait for.
     pub is_way_back_open: bool,
 }
 

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use ringd_storage::ids::LeaseId;
+use ringd_storage::log::rejoin_notes::RejoinNotes;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::v3::{Put, Write};
 use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord as V3Permission};
@@ -436,6 +437,22 @@ fn a_member_that_differs_needs_no_second_snapshot() {
 
         assert!(!node.state_differs());
         assert_eq!(node.stage(), if is_before_takeover { Stage::Trial } else { Stage::TakenOver });
+    }
+}
+
+#[test]
+fn a_removed_member_may_have_a_successor_before_its_replay_reaches_the_takeover() {
+    let mut cluster = TestCluster::in_trial(&[Ringd; 3]);
+    cluster.tick(80);
+    assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+
+    for is_way_back_open in [true, false] {
+        cluster.restart_in_trial(2, false);
+        cluster.nodes[2].set_rejoin_notes(RejoinNotes::default(), true);
+        cluster.set_policy(2, TakeoverPolicy { is_way_back_open, ..TakeoverPolicy::default() });
+
+        assert!(cluster.nodes[2].is_in_trial());
+        assert_eq!(cluster.nodes[2].may_have_successor(), !is_way_back_open);
     }
 }
 
