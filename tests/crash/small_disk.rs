@@ -5,7 +5,7 @@ use std::path::Path;
 use ringd_messages::v3::CompactionRequest;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{delete_request, put_request, revision};
-use ringd_testkit::{Instance, LoopDisk, Server, wait_for, wait_until};
+use ringd_testkit::{Instance, LoopDisk, Server, snapshot_indexes, wait_for, wait_until};
 
 use crate::cluster::common::damage_log;
 use crate::tools::archiving::{show, stop};
@@ -82,6 +82,36 @@ fn a_small_disk_takes_any_number_of_overwrites() {
     let server = instance.start();
     check_all(&instance, "", writes / KEYS);
     server.kill();
+}
+
+#[test]
+fn a_snapshot_of_long_keys_is_not_merged_again_and_again() {
+    let disk = LoopDisk::new(512 << 20);
+    let mut instance = Instance::at(&disk.mount.join("data"));
+    instance.flags.push("--snapshot-count=10".to_owned());
+    let (server, client) = (instance.start(), instance.grpc());
+
+    // A snapshot contains each of these keys three times.
+    for number in 0..34 {
+        client.put(&format!("{number}{}", "x".repeat(512 << 10)), "");
+    }
+    let save_snapshots = |count| {
+        let snapshots = || snapshot_indexes(&server.stderr()).count();
+        let end = snapshots() + count;
+        while snapshots() < end {
+            client.put("short", "");
+        }
+    };
+    save_snapshots(10);
+    let response = instance.connect().post_json("/v3/maintenance/defragment", "{}").expect("a response");
+    assert_eq!(response.status, 200, "{}", response.text());
+    save_snapshots(10);
+
+    // One merge may still be running.
+    let merges = || server.stderr().matches("merged the layers").count();
+    let before = merges();
+    save_snapshots(20);
+    assert!(merges() <= before + 1, "{} merges", merges() - before);
 }
 
 fn disk_bytes(instance: &Instance, kind: &str) -> f64 {

@@ -302,6 +302,7 @@ pub struct LogManager<M: Medium> {
     state_bytes: u64,
     /// The part of `state_bytes` that doesn't count for the limit of the state.
     compacted_deletion_bytes: u64,
+    snapshot_index_bytes: u64,
     applied: RaftIndex,
     /// Whether [`DiskNotice::EntryTooLarge`] was sent.
     has_reported_large_entry: bool,
@@ -383,6 +384,7 @@ impl<M: Medium> LogManager<M> {
             is_check_due: false,
             state_bytes: 0,
             compacted_deletion_bytes: 0,
+            snapshot_index_bytes: 0,
             applied: RaftIndex::ZERO,
             has_reported_large_entry: false,
             notices: Vec::new(),
@@ -967,6 +969,11 @@ impl<M: Medium> LogManager<M> {
     /// prevent that write.
     pub const fn set_compacted_deletion_bytes(&mut self, bytes: u64) {
         self.compacted_deletion_bytes = bytes;
+    }
+
+    /// Reports the size of the index of a full snapshot. If it counted as outdated data, each merge would cause the next one.
+    pub(crate) const fn set_snapshot_index_bytes(&mut self, bytes: u64) {
+        self.snapshot_index_bytes = bytes;
     }
 
     fn check_state_size(&mut self) {

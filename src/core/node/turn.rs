@@ -121,6 +121,7 @@ impl<M: Medium> MemberCore<'_, M> {
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
+        log.set_snapshot_index_bytes(node.mvcc().snapshot_index_bytes());
         if let Some(bytes) = node.shared.replica.awaited_room() {
             log.await_room(bytes);
         }

@@ -32,9 +32,14 @@ impl Mvcc {
         self.versions.fixed_memory() + self.leases.bytes()
     }
 
+    /// The size of the index of a full snapshot. [`Mvcc::bytes`] doesn't count it, although very long keys make it as large.
+    pub(crate) const fn snapshot_index_bytes(&self) -> u64 {
+        self.versions.index_bytes
+    }
+
     /// The additional memory that the deletion of all keys and a full snapshot after the deletion would need.
     pub fn reserved_memory(&self) -> u64 {
-        self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes
+        self.keys() * DELETION_BYTES + 2 * self.snapshot_index_bytes()
     }
 
     /// Whether there are replaced versions, and long values make up most of the data. With shorter values, moving them would cost a

@@ -376,7 +376,8 @@ impl<M: Medium> LogManager<M> {
         self.history.files_changed();
         let kept = result.as_ref().ok().and_then(Option::as_ref);
         let (segment_bytes, percent_max) = (self.wal.options().segment_bytes, self.plan().layers_percent_max);
-        self.retention.done(kept, self.state_bytes, segment_bytes, self.snapshots_free(), percent_max);
+        let live_bytes = self.state_bytes + self.snapshot_index_bytes;
+        self.retention.done(kept, live_bytes, segment_bytes, self.snapshots_free(), percent_max);
 
         match result {
             Ok(Some(kept)) => {
