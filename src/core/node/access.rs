@@ -432,7 +432,7 @@ impl Node {
     /// the member announces.
     #[must_use]
     pub fn level_above(&self, member: MemberId, announced: Option<FormatLevel>) -> Option<FormatLevel> {
-        self.shared.format_levels.level_above(self.format_level(), member, announced)
+        self.shared.format_levels.level_above(self.announcements.needed_level(&self.shared), member, announced)
     }
 }
 

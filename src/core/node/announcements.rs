@@ -1,6 +1,7 @@
 //! The proposals with which a member announces itself. It makes none whose content the cluster knows already, so a restart
 //! without changes adds no entry.
 
+use ringd_storage::ids::Term;
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::command::Command;
@@ -23,6 +24,8 @@ pub(super) struct Announcements {
     cluster_version: Option<OwnProposal>,
     format_level: Option<OwnProposal>,
     alignment: Option<OwnProposal>,
+    /// The last format level that this member has proposed, and the term in which it did.
+    proposed_level: Option<(Term, FormatLevel)>,
     /// The branch of the history ID that `--force-new-cluster` has left.
     pub(super) left_branch: Option<u64>,
     /// An entry without effect. A member that may have lost entries has all acknowledged entries again when this one is applied.
@@ -71,9 +74,19 @@ impl Announcements {
         }
     }
 
+    /// The format level that a joining member needs. A proposed level counts, because it hasn't waited for members that have never run.
+    pub(super) fn needed_level(&self, shared: &Shared) -> FormatLevel {
+        let proposed = self.proposed_level.filter(|(term, _)| *term == shared.replica.term());
+        proposed.map_or(shared.machine.format_level, |(_, level)| level.max(shared.machine.format_level))
+    }
+
     /// Proposes a history ID or an alignment if one is missing. Both raise the format level, too.
     fn propose_format_level(&mut self, shared: &mut Shared) {
         let level = shared.format_levels.level_to_record(&shared.machine, &shared.replica);
+        if let Some(level) = level {
+            self.proposed_level = Some((shared.replica.term(), level));
+        }
+
         let branch = shared.history_id(&shared.machine.members).map(|id| id.branch);
         let needs_history_id = (branch.is_none() || branch == self.left_branch)
             && shared.replica.is_leader()

@@ -128,6 +128,19 @@ fn the_level_does_not_fall_after_restarts_or_failures_of_members() {
 }
 
 #[test]
+fn an_old_member_cannot_join_while_a_higher_level_is_being_committed() {
+    let mut cluster = TestCluster::new(3);
+    cluster.isolated = vec![2];
+    cluster.connect();
+    cluster.input(0, Input::Campaign);
+    cluster.run_until(|cluster| cluster.disks[0].entries.iter().any(|entry| entry.as_ref().index.get() == 5));
+
+    assert_eq!(cluster.levels(), [1; 3]);
+    assert_eq!(cluster.nodes[0].level_above(MemberId::new(3), Some(LEVEL_2)), Some(CURRENT));
+    assert_eq!(cluster.nodes[0].level_above(MemberId::new(3), Some(CURRENT)), None);
+}
+
+#[test]
 fn a_member_that_was_down_during_the_upgrade_delays_it() {
     let mut cluster = TestCluster::new(3);
     cluster.restart_as(&[LEVEL_1; 3]);
