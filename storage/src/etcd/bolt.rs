@@ -25,12 +25,15 @@ pub(crate) const META_BYTES: usize = 56;
 pub(crate) const BUCKET_HEAD_BYTES: usize = 16;
 /// The flag of an element whose value is a bucket.
 pub(crate) const IS_BUCKET: u32 = 1;
+/// Replaces the page number of the list of free pages. bbolt then finds the free pages itself.
+pub(crate) const NO_FREE_LIST: u64 = u64::MAX;
 
 /// The kinds of pages.
 pub(crate) mod kind {
     pub const BRANCH: u16 = 1;
     pub const LEAF: u16 = 2;
     pub const META: u16 = 4;
+    pub const FREE_LIST: u16 = 16;
 }
 
 /// The fields of the meta pages that depend on the content of the file.

@@ -3,19 +3,26 @@
 //! The file is untrusted. No allocation exceeds its length, and reading a bucket never reads more pages than the file has. The
 //! list of free pages is ignored, because it only matters for writing.
 
+use std::cmp::Reverse;
 use std::io;
 use std::ops::Range;
 
 use super::bolt::{
-    BUCKET_HEAD_BYTES, ELEMENT_BYTES, IS_BUCKET, MAGIC, META_BYTES, PAGE_HEAD_BYTES, VERSION, checksum, kind,
+    BUCKET_HEAD_BYTES, ELEMENT_BYTES, IS_BUCKET, MAGIC, META_BYTES, NO_FREE_LIST, PAGE_HEAD_BYTES, VERSION, checksum,
+    kind,
 };
 use crate::io::medium::{StoredFile, read_vec};
 
 /// Even a tree with a billion keys has fewer than ten levels.
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 const PAGE_BYTES_MIN: u64 = 1024;
 /// The largest page size is [`PAGE_BYTES_MIN`], doubled this number of times.
 const PAGE_DOUBLINGS_MAX: u32 = 14;
+
+/// The page sizes that a file can have.
+pub(super) fn page_sizes() -> impl Iterator<Item = u64> {
+    (0..=PAGE_DOUBLINGS_MAX).map(|doublings| PAGE_BYTES_MIN << doublings)
+}
 
 /// The reason why a file can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -38,10 +45,11 @@ pub enum BoltFault {
 /// An open bbolt file.
 #[derive(Clone, Debug)]
 pub struct BoltReader<F> {
-    file: F,
+    pub(super) file: F,
     pub(super) page_bytes: u64,
-    root: u64,
-    pages: u64,
+    pub(super) root: u64,
+    pub(super) free_list: u64,
+    pub(super) pages: u64,
     pub(super) transaction: u64,
     /// Which of the two meta pages are valid.
     pub(super) has_meta: [bool; 2],
@@ -58,10 +66,15 @@ impl<F: StoredFile> BoltReader<F> {
 
     /// Like [`Self::open`], but accepts a file that lacks its last pages, and returns whether it does.
     pub(super) fn open_rest(file: F, bytes: u64) -> Result<(Self, bool), BoltFault> {
-        let (mut newest, mut has_meta) = (None::<Self>, [false; 2]);
+        Self::open_each(file, bytes)?.into_iter().next().ok_or(BoltFault::NoMeta)
+    }
+
+    /// The result of [`Self::open_rest`] for each valid meta page, the newest one first.
+    pub(super) fn open_each(file: F, bytes: u64) -> io::Result<Vec<(Self, bool)>> {
+        let (mut found, mut has_meta) = (Vec::new(), [false; 2]);
         // The offset of the second meta page is the page size. The first meta page, which contains this size, may be damaged,
         // so all possible sizes are tried.
-        for at in std::iter::once(0).chain((0..=PAGE_DOUBLINGS_MAX).map(|doublings| PAGE_BYTES_MIN << doublings)) {
+        for at in std::iter::once(0).chain(page_sizes()) {
             let meta = read_vec(&file, at + PAGE_HEAD_BYTES as u64, META_BYTES + 8)?;
             if meta.len() < META_BYTES + 8
                 || (word32(&meta, 0), word32(&meta, 4)) != (MAGIC, VERSION)
@@ -69,21 +82,27 @@ impl<F: StoredFile> BoltReader<F> {
             {
                 continue;
             }
+
             let page_bytes = u64::from(word32(&meta, 8));
             let is_page_size = page_bytes.is_power_of_two() && page_bytes >= PAGE_BYTES_MIN;
-            let (root, pages, transaction) = (word64(&meta, 16), word64(&meta, 40), word64(&meta, 48));
             if is_page_size && (at == 0 || at == page_bytes) {
                 has_meta[usize::from(at > 0)] = true;
-                if newest.as_ref().is_none_or(|other| other.transaction < transaction) {
-                    newest = Some(Self { file: file.clone(), page_bytes, root, pages, transaction, has_meta });
-                }
+                let [root, free_list, pages, transaction] = [16, 32, 40, 48].map(|at| word64(&meta, at));
+                let whole = Self::without_meta(file.clone(), bytes, page_bytes);
+                let is_cut = whole.pages < pages;
+                found.push((Self { root, free_list, pages: pages.min(whole.pages), transaction, ..whole }, is_cut));
             }
         }
 
-        let found = newest.ok_or(BoltFault::NoMeta)?;
-        let pages = found.pages.min(bytes / found.page_bytes);
-        let is_cut = pages < found.pages;
-        Ok((Self { pages, has_meta, ..found }, is_cut))
+        found.iter_mut().for_each(|(reader, _)| reader.has_meta = has_meta);
+        found.sort_by_key(|(reader, _)| Reverse(reader.transaction));
+        Ok(found)
+    }
+
+    /// A reader of all pages, which has no root.
+    pub(super) fn without_meta(file: F, bytes: u64, page_bytes: u64) -> Self {
+        let pages = bytes / page_bytes;
+        Self { file, page_bytes, root: 0, free_list: NO_FREE_LIST, pages, transaction: 0, has_meta: [false; 2] }
     }
 
     /// The size of all pages.
@@ -103,12 +122,18 @@ impl<F: StoredFile> BoltReader<F> {
 
     /// The position before the first item of a bucket.
     pub(super) fn cursor(&self, bucket: &[u8]) -> Result<Cursor, BoltFault> {
+        let mut left = self.pages;
+        Ok(Cursor { nodes: vec![self.root_of(bucket, &mut left)?], left })
+    }
+
+    /// The highest page of a bucket. See [`Self::node`] for `left`.
+    pub(super) fn root_of(&self, bucket: &[u8], left: &mut u64) -> Result<TreePage, BoltFault> {
         let Some((head, inline)) = bucket.split_at_checked(BUCKET_HEAD_BYTES) else {
             return Err(BoltFault::Page { page: 0, what: "is too short for a bucket" });
         };
         match word64(head, 0) {
-            0 => Ok(Cursor { nodes: vec![TreePage::new(0, inline.to_vec())?], left: self.pages }),
-            root => self.cursor_of_tree(root),
+            0 => TreePage::new(0, inline.to_vec()),
+            root => self.node(root, left),
         }
     }
 
@@ -137,7 +162,7 @@ impl<F: StoredFile> BoltReader<F> {
     }
 
     /// Reads a page and the pages that continue it. `left` is the number of pages that may still be read.
-    fn node(&self, id: u64, left: &mut u64) -> Result<TreePage, BoltFault> {
+    pub(super) fn node(&self, id: u64, left: &mut u64) -> Result<TreePage, BoltFault> {
         let fault = |what| Err(BoltFault::Page { page: id, what });
         if id < 2 || id >= self.pages {
             return fault("does not exist, but another page refers to it");
@@ -181,12 +206,12 @@ fn used_bytes(first: &[u8]) -> Option<u64> {
 
 /// A page between the root and the current item.
 #[derive(Debug)]
-struct TreePage {
-    id: u64,
-    bytes: Vec<u8>,
+pub(super) struct TreePage {
+    pub id: u64,
+    pub bytes: Vec<u8>,
     next: usize,
-    count: usize,
-    is_leaf: bool,
+    pub count: usize,
+    pub is_leaf: bool,
 }
 
 /// The location of an item in its page.
@@ -212,7 +237,26 @@ impl TreePage {
         Ok(Self { id, bytes, next: 0, count, is_leaf: found == kind::LEAF })
     }
 
-    fn key(&self, number: usize) -> Option<&[u8]> {
+    /// The number of pages that continue this one.
+    pub fn further_pages(&self) -> u64 {
+        word32(&self.bytes, 12).into()
+    }
+
+    /// The page that an element of a branch refers to.
+    pub fn child(&self, number: usize) -> u64 {
+        word64(&self.bytes, PAGE_HEAD_BYTES + number * ELEMENT_BYTES + 8)
+    }
+
+    /// An element of a leaf.
+    pub fn item(&self, number: usize) -> Result<Item<'_>, BoltFault> {
+        self.element(PAGE_HEAD_BYTES + number * ELEMENT_BYTES).map(|range| self.item_at(range))
+    }
+
+    fn item_at(&self, ItemRange { flags, key, value }: ItemRange) -> Item<'_> {
+        Item { key: &self.bytes[key], value: &self.bytes[value], is_bucket: flags & IS_BUCKET != 0 }
+    }
+
+    pub fn key(&self, number: usize) -> Option<&[u8]> {
         let at = PAGE_HEAD_BYTES + number * ELEMENT_BYTES;
         let word = |number: usize| word32(&self.bytes, at + 4 * (number + usize::from(self.is_leaf))) as usize;
         self.bytes.get(at + word(0)..)?.get(..word(1))
@@ -274,12 +318,9 @@ impl Cursor {
     /// The next item and its page, without a check of the order. After an error, the cursor is behind the damaged page or item.
     pub fn next<F: StoredFile>(&mut self, file: &BoltReader<F>) -> Result<Option<(u64, Item<'_>)>, BoltFault> {
         while !self.nodes.is_empty() {
-            if let Some(ItemRange { flags, key, value }) = self.step(file)? {
-                let TreePage { id, bytes, .. } = self.nodes.last().expect("the item is in this page");
-                return Ok(Some((
-                    *id,
-                    Item { key: &bytes[key], value: &bytes[value], is_bucket: flags & IS_BUCKET != 0 },
-                )));
+            if let Some(range) = self.step(file)? {
+                let page = self.nodes.last().expect("the item is in this page");
+                return Ok(Some((page.id, page.item_at(range))));
             }
         }
         Ok(None)
@@ -292,13 +333,13 @@ impl Cursor {
             return Ok(None);
         };
 
-        let at = PAGE_HEAD_BYTES + node.next * ELEMENT_BYTES;
+        let number = node.next;
         node.next += 1;
         if node.is_leaf {
-            return node.element(at).map(Some);
+            return node.element(PAGE_HEAD_BYTES + number * ELEMENT_BYTES).map(Some);
         }
 
-        let (id, child) = (node.id, word64(&node.bytes, at + 8));
+        let (id, child) = (node.id, node.child(number));
         if self.nodes.len() == DEPTH_MAX {
             return Err(BoltFault::Page { page: id, what: "is too deep in the tree" });
         }
@@ -307,14 +348,14 @@ impl Cursor {
     }
 }
 
-fn word16(bytes: &[u8], at: usize) -> u16 {
+pub(super) fn word16(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-fn word32(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn word32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-fn word64(bytes: &[u8], at: usize) -> u64 {
+pub(super) fn word64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

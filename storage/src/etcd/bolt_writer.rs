@@ -12,7 +12,8 @@
 //! - A branch page contains the first key of each child.
 
 use super::bolt::{
-    BUCKET_HEAD_BYTES, ELEMENT_BYTES, IS_BUCKET, MAGIC, PAGE_BYTES, PAGE_HEAD_BYTES, Shape, VERSION, checksum, kind,
+    BUCKET_HEAD_BYTES, ELEMENT_BYTES, IS_BUCKET, MAGIC, NO_FREE_LIST, PAGE_BYTES, PAGE_HEAD_BYTES, Shape, VERSION,
+    checksum, kind,
 };
 
 /// A bucket whose only page isn't longer than this is stored inline, as by bbolt.
@@ -24,8 +25,6 @@ const ITEMS_MIN: usize = 2;
 /// At most this fraction of a leaf is unused. etcd's quota counts the size of the file, and the leaves that bbolt has merged can be
 /// fuller than new ones.
 const UNUSED_DIVISOR: usize = 16;
-/// Replaces the page number of the list of free pages. bbolt then finds the free pages itself.
-const NO_FREE_LIST: u64 = u64::MAX;
 
 /// An item of a leaf page, or a child of a branch page. [`PageBuilder::bytes`] contains the key and the value.
 #[derive(Debug)]

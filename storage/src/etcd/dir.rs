@@ -57,7 +57,7 @@ pub struct EtcdDir {
     /// Whether another process uses the directory. Only possible after [`Self::inspect`].
     pub is_in_use: bool,
     layout: Layout,
-    scan: WalScan,
+    pub(super) scan: WalScan,
     opened_database: Option<FsFile>,
     locks: Option<Locks>,
 }
@@ -92,7 +92,10 @@ impl EtcdDir {
 
     /// Like [`Self::open`], without locks. If etcd is running, reading may fail at any time.
     pub fn inspect(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DirError> {
-        let layout = Layout::new(data_dir, wal_dir);
+        Self::inspect_layout(Layout::new(data_dir, wal_dir))
+    }
+
+    pub(super) fn inspect_layout(layout: Layout) -> Result<Self, DirError> {
         newest_file(&layout)?;
         Self::read(layout, None)
     }

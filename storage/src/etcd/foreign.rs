@@ -52,7 +52,8 @@ pub(super) fn begins_log(bytes: &[u8]) -> bool {
 }
 
 /// Whether a file begins like a bbolt file: with a page header and the magic number.
-pub(super) fn begins_database(bytes: &[u8]) -> bool {
+#[must_use]
+pub fn begins_database(bytes: &[u8]) -> bool {
     bytes.get(16..20) == Some(&MAGIC.to_le_bytes())
 }
 

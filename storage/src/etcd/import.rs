@@ -37,7 +37,7 @@ const RUN_BYTES: usize = 64 << 20;
 const MEMBER_RUN_BYTES: usize = 16 << 20;
 /// If keys refer to a lease that the file doesn't contain, the lease is created with this TTL in seconds. It is the longest TTL
 /// that etcd allows, so that the keys aren't deleted.
-const LOST_LEASE_SECONDS: u64 = 9_000_000_000;
+pub(super) const LOST_LEASE_SECONDS: u64 = 9_000_000_000;
 
 /// An initial member of the new cluster.
 #[derive(Clone, Copy, Debug)]
@@ -137,7 +137,7 @@ pub fn write_member_state<F: StoredFile, M: Medium>(
 }
 
 /// Snapshot items as keys and values, sorted.
-pub(super) type SortedItems = Vec<(Vec<u8>, Vec<u8>)>;
+pub type SortedItems = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The leases, users and roles of a file.
 pub(super) fn items_without_keys<F: StoredFile>(file: &EtcdFile<F>) -> Result<SortedItems, EtcdFault> {

@@ -61,7 +61,11 @@ pub(super) struct Layout {
 
 impl Layout {
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        let member = data_dir.join("member");
+        Self::with_member(data_dir, data_dir.join("member"), wal_dir)
+    }
+
+    /// In a copy, the directory `member` can have another name.
+    pub fn with_member(data_dir: &Path, member: PathBuf, wal_dir: Option<&Path>) -> Self {
         let part = |name| {
             let path = member.join(name);
             // Only 0.3.0 and 0.4.0 have used the last one, because the one before it is always reachable.

@@ -1,6 +1,7 @@
 //! All of etcd's files. Its data directory ([`dir`]) is read, kept valid during a trial, and exchanged for ringd's files at the
 //! takeover. Its database and its snapshots are bbolt files, which `file` reads and `import` converts. "etcd's data directory" in
-//! `FORMAT.md` describes the files. `inspect` reads them for tools, despite damage and a running etcd. All functions block.
+//! `FORMAT.md` describes the files. `inspect` reads them for tools, despite damage and a running etcd. `rescue` finds
+//! what is left of a damaged database. All functions block.
 //!
 //! It may use `io`, `log`, `payload`, `snapshot` and `dir`.
 
@@ -27,6 +28,8 @@ pub(crate) mod layout;
 mod locks;
 #[doc(hidden)]
 pub mod notes;
+#[doc(hidden)]
+pub mod rescue;
 #[doc(hidden)]
 pub mod schema;
 pub mod snap;

@@ -100,6 +100,8 @@ pub(super) fn pending_name(index: RaftIndex) -> String {
     format!("{:016x}{PENDING_SUFFIX}", index.get())
 }
 
-pub(crate) fn parse_pending_name(name: &str) -> Option<RaftIndex> {
+#[doc(hidden)]
+#[must_use]
+pub fn parse_pending_name(name: &str) -> Option<RaftIndex> {
     u64::from_str_radix(name.strip_suffix(PENDING_SUFFIX)?, 16).ok().map(RaftIndex::new)
 }

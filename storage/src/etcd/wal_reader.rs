@@ -142,11 +142,15 @@ impl Window {
             Some(start) => at + HEAD + start.bytes,
             None => end.min(self.length),
         };
-        let mut from = at;
+        Ok(self.has_empty_sector(at, end, u64::MAX)? && !self.has_later_sync(at)?)
+    }
+
+    /// Whether one of the sectors with the bytes `from..end` has only zeros. Bytes before `from` or from `limit` on don't count.
+    fn has_empty_sector(&mut self, mut from: u64, end: u64, limit: u64) -> Result<bool, DirError> {
         while from < end {
             let to = (from + 1).next_multiple_of(SECTOR_BYTES);
-            if self.find_data(from, to)?.is_none() {
-                return Ok(!self.has_later_sync(at)?);
+            if self.find_data(from, to.min(limit))?.is_none() {
+                return Ok(true);
             }
             from = to;
         }
@@ -168,6 +172,20 @@ impl Window {
         }
         Ok(false)
     }
+}
+
+/// Why etcd refuses the incomplete record at the end of its log. ringd accepts more of them.
+pub(super) fn refusal_of_torn_end(path: &Path, at: u64) -> Result<Option<&'static str>, DirError> {
+    let mut window = Window::open(path)?;
+    let (length, end, _) = window.head(at)?;
+    Ok(if length == 0 {
+        None
+    } else if end > window.length {
+        Some("the last record is longer than the rest of the file, which some releases of etcd don't repair")
+    } else {
+        (!window.has_empty_sector(at + HEAD, end, end)?)
+            .then_some("the last record is incomplete in a way that etcd doesn't repair")
+    })
 }
 
 /// Reads consecutive files up to the newest one. etcd may be writing to it.

@@ -37,6 +37,7 @@ pub struct DatabaseHead {
     pub swept: Revision,
     pub version: EtcdVersion,
     pub alarms: Vec<AlarmRecord>,
+    pub has_auth: bool,
     /// The IDs in hex, and the attributes as JSON.
     pub members: SortedItems,
     /// The leases, users and roles, as the items of a snapshot.
@@ -81,6 +82,7 @@ impl DatabaseHead {
         while let Some(item) = items.next()? {
             match name {
                 bucket::ALARM => self.alarms.extend(read_alarm(item.key).flatten()),
+                bucket::AUTH if item.key == name::AUTH_ENABLED.as_bytes() => self.has_auth = item.value == [1],
                 bucket::MEMBERS => self.members.push((item.key.to_vec(), item.value.to_vec())),
                 bucket::CLUSTER if item.key == name::CLUSTER_VERSION.as_bytes() => {
                     self.version = EtcdVersion::parse(&String::from_utf8_lossy(item.value)).unwrap_or_default();

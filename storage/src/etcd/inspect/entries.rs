@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::{EtcdFiles, Found, ReadError, RecordPlace, Records};
 use crate::etcd::wal_reader::WalRecord;
-use crate::ids::RaftIndex;
+use crate::ids::{MemberId, RaftIndex};
 use crate::io::damage::DamageList;
 use crate::log::record::{Entry, EntryKind};
 
@@ -31,6 +31,10 @@ pub struct LogEntries {
     has_normal_entry: bool,
     /// Whether a snapshot precedes all requests. The log of a restored cluster begins with entry 1, but its state isn't empty.
     pub begins_with_snapshot: bool,
+    /// The member that has written the log.
+    pub member: Option<MemberId>,
+    /// Whether no entry was read since the last damage.
+    pub ends_with_damage: bool,
 }
 
 impl LogEntries {
@@ -47,6 +51,8 @@ impl LogEntries {
             follows_damage: false,
             has_normal_entry: false,
             begins_with_snapshot: false,
+            member: None,
+            ends_with_damage: false,
         }
     }
 
@@ -73,6 +79,12 @@ impl LogEntries {
         &self.waiting
     }
 
+    /// The highest commit index in the records that were read.
+    #[must_use]
+    pub fn commit(&self) -> RaftIndex {
+        self.commit.max(self.next_commit)
+    }
+
     /// At the end of the log, the offset of an incomplete record in the newest file.
     #[must_use]
     pub fn torn_end(&self) -> Option<u64> {
@@ -91,11 +103,12 @@ impl LogEntries {
 
         match self.records.read()? {
             Found::End => self.is_at_end = true,
-            Found::Damage => self.follows_damage = true,
+            Found::Damage => (self.follows_damage, self.ends_with_damage) = (true, true),
             Found::Record(WalRecord::Entry(entry), place) if entry.index > self.taken => {
                 while self.waiting.pop_back_if(|last| last.entry.index >= entry.index).is_some() {}
                 self.waiting.push_back(LogEntry { entry: entry.into(), place });
                 self.has_normal_entry |= entry.kind == EntryKind::Normal;
+                self.ends_with_damage = false;
                 term = Some(entry.term);
             }
             Found::Record(WalRecord::HardState(state), _) => {
@@ -114,7 +127,8 @@ impl LogEntries {
                     self.waiting.retain(|waiting| waiting.entry.index <= last);
                 }
             }
-            Found::Record(WalRecord::Entry(_) | WalRecord::Metadata(_), _) => {}
+            Found::Record(WalRecord::Metadata(identity), _) => self.member = Some(identity.member),
+            Found::Record(WalRecord::Entry(_), _) => {}
         }
 
         // In the skipped records, a later leader may have replaced entries.

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Database, Found, ReadError, Records};
+use crate::dir::datadir::is_locked;
 use crate::etcd::bolt_reader::BoltReader;
 use crate::etcd::error::failed;
 use crate::etcd::foreign::{DATABASE_NAME, START_BYTES, begins_database, begins_log, begins_snapshot, check_directory};
@@ -25,6 +26,8 @@ pub struct EtcdFiles {
     pub log: Vec<WalFile>,
     /// `None` for a single file.
     pub log_directory: Option<PathBuf>,
+    /// The directory that has `wal` and `snap`.
+    pub member: Option<PathBuf>,
     /// `db`, or a file of `etcdctl snapshot save`.
     pub database: Option<PathBuf>,
     /// The newest database from the leader, which may not have replaced `db` yet, and its last entry.
@@ -52,7 +55,8 @@ impl EtcdFiles {
         let parent = path.canonicalize().ok().filter(|path| path.ends_with("wal") || path.ends_with("snap"));
         let parent = parent.and_then(|path| Some(path.parent()?.to_owned()));
         let mut members = [path.join("member"), path.to_owned()].into_iter().chain(parent);
-        let (wal, snap) = match members.find(|member| member.join("wal").is_dir() || member.join("snap").is_dir()) {
+        let member = members.find(|member| member.join("wal").is_dir() || member.join("snap").is_dir());
+        let (wal, snap) = match &member {
             Some(member) if member.join(OWNER_NAME).exists() => return Ok(None),
             Some(member) => (member.join("wal"), member.join("snap")),
             None => (path.to_owned(), path.to_owned()),
@@ -61,7 +65,7 @@ impl EtcdFiles {
             return Ok(None);
         }
 
-        let mut files = Self { log_directory: wal.is_dir().then_some(wal), ..Self::default() };
+        let mut files = Self { log_directory: wal.is_dir().then_some(wal), member, ..Self::default() };
         let names = if snap.is_dir() { names(&snap).map_err(ReadError::File)? } else { Vec::new() };
         for (path, name) in names.iter().map(|name| (snap.join(name), name)).filter(|(path, _)| path.is_file()) {
             if name == DATABASE_NAME {
@@ -90,6 +94,17 @@ impl EtcdFiles {
             (begins_database(&start) || BoltReader::open_rest(file, 0).is_ok() || path.ends_with(DATABASE_NAME))
                 .then(|| Self { database: Some(path.to_owned()), ..Self::default() })
         }
+    }
+
+    /// `db`, and the database that may have to replace it.
+    pub fn databases(&self) -> impl Iterator<Item = &PathBuf> {
+        self.database.iter().chain(self.pending.iter().map(|(_, path)| path))
+    }
+
+    /// Whether etcd, or ringd in a trial, is running on these files.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        self.database.as_deref().is_some_and(is_locked)
     }
 
     /// Opens the newest database. `None` if there is none, or if nothing of it can be read.

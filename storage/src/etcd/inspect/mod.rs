@@ -4,6 +4,7 @@
 mod database;
 mod entries;
 mod files;
+mod start;
 mod versions;
 
 use std::io;
@@ -12,6 +13,7 @@ pub use super::wal_reader::records::{Found, RecordPlace, Records};
 pub use database::{Database, DatabaseHead};
 pub use entries::{LogEntries, LogEntry};
 pub use files::EtcdFiles;
+pub use start::Start;
 pub use versions::{REVISION_LIMIT, StoredVersion, StoredVersions};
 
 use super::error::DirError;
