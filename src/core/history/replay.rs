@@ -10,6 +10,8 @@ pub mod etcd;
 mod inference;
 mod log;
 mod requests;
+#[doc(hidden)]
+pub mod rescue;
 mod writes;
 
 use std::borrow::Cow;

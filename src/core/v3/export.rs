@@ -19,6 +19,7 @@ use std::rc::Rc;
 
 use ringd_storage::etcd::bolt::Shape;
 use ringd_storage::etcd::bolt_writer::BoltWriter;
+use ringd_storage::etcd::rescue::Tables;
 use ringd_storage::etcd::schema::{
     VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, name_to_bytes, push_lease, push_role, push_user,
 };
@@ -154,6 +155,24 @@ impl Mvcc {
     #[must_use]
     pub fn begin_export(&self, applied: RaftIndex, term: Term) -> Option<Export> {
         Some(self.begin_download(applied, ClusterItems::for_any_version(term)))
+    }
+
+    /// All that an export has besides the versions.
+    pub(crate) fn tables(&self, applied: RaftIndex, term: Term) -> Tables {
+        let mut tables = Tables::default();
+        for (name, content) in self.begin_download(applied, ClusterItems::for_any_version(term)).buckets {
+            let items = tables.bucket_mut(name);
+            match content {
+                BucketContent::Items(found) => items.extend(found),
+                BucketContent::Leases => items.extend(self.leases.written_from(LeaseId::LEAST).map(|(id, lease)| {
+                    let mut value = Vec::new();
+                    push_lease(id, lease.ttl, &mut value);
+                    (id.get().to_be_bytes().to_vec(), value)
+                })),
+                BucketContent::Versions => {}
+            }
+        }
+        tables
     }
 
     /// Starts an export for a client.

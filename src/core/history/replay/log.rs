@@ -612,7 +612,7 @@ fn list<M: Medium>(snap: &M) -> Result<Vec<(SnapshotMarker, String)>, HistoryErr
     Ok(snapshot::list(snap).map_err(io)?)
 }
 
-fn load<F: StoredFile>(
+pub(super) fn load<F: StoredFile>(
     own: MemberId,
     reader: &SnapshotReader<F>,
     is_wanted: Option<&IsWanted>,

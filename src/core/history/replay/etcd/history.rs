@@ -248,7 +248,7 @@ impl EtcdHistory {
         let is_stored = is_v3 && matches!(self.stage, Stage::Stored(_));
         let (done, basis) = match if is_v3 { self.replay.revision().is_some() } else { self.replay.index().is_some() } {
             _ if is_stored => self.take_stored_entry(&entry)?,
-            true => self.apply(&entry).map_or_else(|| undecided(&entry), |done| (done, Basis::Result)),
+            true => self.replay.apply_from_etcd(&entry).map_or_else(|| undecided(&entry), |done| (done, Basis::Result)),
             false => self.replay.take_request(&entry),
         };
         self.replay.machine.applied = logged.entry.index;
@@ -259,27 +259,6 @@ impl EtcdHistory {
             self.leave_in_file(logged, &Writes::of(&write, &mut |_| None), &done.changes);
         }
         Ok(Some(ReplayedEntry::new(entry, done, basis)))
-    }
-
-    /// `None` if the entry can't be applied.
-    fn apply(&mut self, entry: &Entry) -> Option<EntryChanges> {
-        let Replay { machine, seen, .. } = &mut self.replay;
-        let Some(change) = EtcdChange::of(entry) else {
-            seen.1 = machine.mvcc.revision();
-            let done = self.replay.apply(entry).ok();
-
-            // A comparison needs a value that damage hides.
-            if self.replay.machine.is_unfinished() {
-                self.replay.machine.skip_unfinished();
-                self.replay.lose_v3_state();
-            }
-            return done;
-        };
-
-        let outcome = ProposalOutcome::Members(replay_change(&change.ok()?, &mut machine.members, &mut machine.store));
-        let mut done = EntryChanges { outcome: Some(outcome), ..EntryChanges::default() };
-        self.replay.take_events(&mut done);
-        Some(done)
     }
 
     /// Frees the values that an entry has added to the state.
@@ -344,6 +323,29 @@ impl EtcdHistory {
                 (machine.store.index(), machine.store.index(), None);
         }
         Ok(())
+    }
+}
+
+impl Replay {
+    /// Applies a wrapped entry of etcd. `None` if the entry can't be applied.
+    pub(super) fn apply_from_etcd(&mut self, entry: &Entry) -> Option<EntryChanges> {
+        let Replay { machine, seen, .. } = self;
+        let Some(change) = EtcdChange::of(entry) else {
+            seen.1 = machine.mvcc.revision();
+            let done = self.apply(entry).ok();
+
+            // A comparison needs a value that damage hides.
+            if self.machine.is_unfinished() {
+                self.machine.skip_unfinished();
+                self.lose_v3_state();
+            }
+            return done;
+        };
+
+        let outcome = ProposalOutcome::Members(replay_change(&change.ok()?, &mut machine.members, &mut machine.store));
+        let mut done = EntryChanges { outcome: Some(outcome), ..EntryChanges::default() };
+        self.take_events(&mut done);
+        Some(done)
     }
 }
 

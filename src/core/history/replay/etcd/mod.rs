@@ -12,14 +12,21 @@
 //! The keys of the v2 API are replayed from the first entry or the first `.snap` file on, independently of these stages.
 //!
 //! Values stay in their files. A state has only the keys that the caller wants, and those that later changes need.
+//!
+//! `agreement` compares the database with an `outline` of the log, and `rescue` writes a snapshot from both.
 
+mod agreement;
 mod alignment;
 mod early;
 mod history;
 mod needed;
+mod outline;
+mod range_map;
+mod rescue;
 mod source;
 mod stored;
 
+pub use agreement::Disagreement;
 pub use history::{EtcdHistory, Wanted};
 pub use source::EtcdSource;
 

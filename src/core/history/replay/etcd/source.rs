@@ -9,7 +9,7 @@ use ringd_storage::etcd::inspect::{
 use ringd_storage::ids::{RaftIndex, Revision};
 use ringd_storage::io::damage::DamageList;
 use ringd_storage::log::record::EntryKind;
-use ringd_storage::payload::v3::{KeyRange, Write};
+use ringd_storage::payload::v3::KeyRange;
 
 use super::alignment::{Alignment, Fingerprints};
 use super::needed::NeededKeys;
@@ -119,18 +119,13 @@ impl EtcdSource {
         }
 
         match request_of(entry.as_ref()) {
+            Some(Request::Write(write)) if entry.index > self.applied() => self.needed.add_write(&write),
             Some(Request::Write(write)) => {
-                let writes = Writes::of(&write, &mut |compare| {
+                Writes::of(&write, &mut |compare| {
                     self.needed.add(compare.range);
                     None
                 });
-                if entry.index <= self.applied() {
-                    fingerprints.add_request(entry.index, &write);
-                } else if let Write::LeaseRevoke { id } = write {
-                    self.needed.leases.insert(id);
-                } else {
-                    writes.list.iter().for_each(|write| self.needed.add(write.range()));
-                }
+                fingerprints.add_request(entry.index, &write);
             }
             Some(Request::Alarm { kind, .. }) => {
                 self.has_alarms = true;

@@ -10,7 +10,7 @@ use ringd_storage::payload::v3::{RevisionsRecord, Write};
 
 use super::alignment::{Alignment, Deadline};
 use super::history::{EtcdHistory, Stage};
-use super::source::EtcdSource;
+use super::source::{EtcdSource, FIRST_REVISION};
 use crate::history::replay::requests::{NO_FILE, undecided, unknown_version};
 use crate::history::replay::writes::{COMPARE_FAILED, KeyWrite, Writes, command_of, key_request};
 use crate::history::replay::{Basis, EntryChanges, watch_all};
@@ -71,21 +71,23 @@ impl EtcdSource {
     }
 }
 
+/// A key space at its compacted revision, with the leases and users in `items`.
+pub(super) fn without_keys(compacted: Revision, items: &[(Vec<u8>, Vec<u8>)]) -> Result<Mvcc, String> {
+    let (mut loader, mut revisions) = (MvccLoader::new(0), Vec::new());
+    codec::encode_into(&RevisionsRecord { revision: compacted.max(FIRST_REVISION), compacted }, &mut revisions);
+    loader.item(&[ItemClass::Revisions as u8], &revisions)?;
+    items.iter().try_for_each(|(key, value)| loader.item(key, value).map(drop))?;
+    loader.finish()
+}
+
 impl EtcdHistory {
     /// Replaces the v3 key space by one without keys, which has the leases and users of the database.
     pub(super) fn clear_keys(&mut self) {
         let Some(database) = &self.source.database else { return };
-        let load = || {
-            let (mut loader, mut revisions) = (MvccLoader::new(0), Vec::new());
-            let record = RevisionsRecord { revision: self.source.compacted(), compacted: database.head.compacted };
-            codec::encode_into(&record, &mut revisions);
-            loader.item(&[ItemClass::Revisions as u8], &revisions)?;
-            database.head.items.iter().try_for_each(|(key, value)| loader.item(key, value).map(drop))?;
-            loader.finish()
-        };
+        let loaded = without_keys(database.head.compacted, &database.head.items);
 
         let replay = &mut self.replay;
-        replay.machine.mvcc = load().inspect_err(|why| database.report(0, why)).unwrap_or_else(|_| Mvcc::new(0));
+        replay.machine.mvcc = loaded.inspect_err(|why| database.report(0, why)).unwrap_or_else(|_| Mvcc::new(0));
         (replay.watcher, replay.inference) = (watch_all(&mut replay.machine.mvcc), None);
     }
 
