@@ -264,7 +264,7 @@ mod tests {
             file.write_all_at(&[0; 512], PAGE_BYTES + 1024).unwrap();
         }
         let mut out = WriterDuringDump { wal, next: 2, shown: Vec::new() };
-        let args = PathArgs { path: root.path().to_owned(), wal_dir: None, json: false };
+        let args = PathArgs { path: root.path().to_owned(), wal_dir: None, json: false, backup: None };
         run(&args, &Filter { from: None, to: None }, &mut out).unwrap();
         assert!(out.next > 2, "frames were appended during the dump");
         String::from_utf8(out.shown).unwrap()

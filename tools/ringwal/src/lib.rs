@@ -19,11 +19,13 @@ mod similar;
 mod sizes;
 mod source;
 mod stat;
+mod temporary;
 mod top;
+mod unpack;
 mod verify;
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -35,7 +37,7 @@ use ringd_storage::io::damage::DamageList;
 ///
 /// Works while the member is running. DIR and PATH are a data directory, or its member or wal directory. For etcd, they can
 /// also be a .wal file, db or a snapshot file. For ringd, PATH can also be a .wal file, an unused log segment (spare-N) or
-/// a .snap file.
+/// a .snap file. A backup can be packed with gzip, zip or tar, and - stands for standard input.
 ///
 /// All commands name damaged places, and read what follows them.
 ///
@@ -45,6 +47,13 @@ use ringd_storage::io::damage::DamageList;
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Limit for a backup that is unpacked into the temporary directory (TMPDIR)
+    #[arg(long, global = true, value_name = "SIZE", default_value = "32GiB", value_parser = parse_limit)]
+    max_unpacked: u64,
+}
+
+fn parse_limit(text: &str) -> Result<u64, String> {
+    ringd_input::parse_size(text).map_err(|_| "expected a size, such as 64GiB".to_owned())
 }
 
 #[derive(Debug, Subcommand)]
@@ -65,7 +74,7 @@ enum Command {
     Plot(plot::PlotArgs),
     /// Print each log record, or each item of a snapshot. Continues after damaged data
     Dump(DumpArgs),
-    /// Check the log as a starting member does, and all snapshots. Reports damage and how to repair it
+    /// Check whether a member would start on these files, and find their damage. Says how to repair it
     Verify(PathArgs),
     /// Print the numbers and sizes of segments, records and snapshots
     Stat(PathArgs),
@@ -86,6 +95,25 @@ impl Command {
         };
         Some(&common.damage)
     }
+
+    /// If the path is that of a packed backup, replaces it by that of the content.
+    fn unpack(&mut self, limit: u64, notes: &mut Vec<String>) -> Result<(), CommandError> {
+        let (path, backup) = match self {
+            Self::Log(log::LogArgs { common, .. })
+            | Self::Blame(keys::AtArgs { common, .. })
+            | Self::Ls(keys::AtArgs { common, .. })
+            | Self::Show(keys::ShowArgs { key: keys::AtArgs { common, .. }, .. })
+            | Self::Diff(diff::DiffArgs { common, .. })
+            | Self::Top(top::TopArgs { common, .. })
+            | Self::Plot(plot::PlotArgs { common, .. }) => (&mut common.path, &mut common.backup),
+            Self::Dump(DumpArgs { common, .. })
+            | Self::Verify(common)
+            | Self::Stat(common) => (&mut common.path, &mut common.backup),
+            Self::Man => return Ok(()),
+        };
+        *backup = unpack::unpack(path, limit, notes)?.map(|content| std::mem::replace(path, content));
+        Ok(())
+    }
 }
 
 #[derive(Debug, Args)]
@@ -98,9 +126,19 @@ struct PathArgs {
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
+    /// The packed file from which `path` comes.
+    #[arg(skip)]
+    backup: Option<PathBuf>,
 }
 
-#[derive(Debug, Args)]
+impl PathArgs {
+    /// The path on the command line.
+    fn given(&self) -> &Path {
+        self.backup.as_ref().unwrap_or(&self.path)
+    }
+}
+
+#[derive(Clone, Debug, Args)]
 struct DirArgs {
     /// Data directory of a member, which may be running, or a backup or an archive. For etcd, also a .wal file, db or a snapshot
     #[arg(value_name = "DIR")]
@@ -116,6 +154,16 @@ struct DirArgs {
     json: bool,
     #[arg(skip)]
     damage: DamageList,
+    /// The packed file from which `path` comes.
+    #[arg(skip)]
+    backup: Option<PathBuf>,
+}
+
+impl DirArgs {
+    /// The path on the command line.
+    fn given(&self) -> &Path {
+        self.backup.as_ref().unwrap_or(&self.path)
+    }
 }
 
 #[derive(Debug, Args)]
@@ -164,17 +212,18 @@ impl From<ReadError> for CommandError {
 }
 
 pub fn main() -> ExitCode {
-    let cli = arguments::parse::<Cli>();
-    let mut notes = Vec::new();
-    let result = match &cli.command {
+    let Cli { mut command, max_unpacked } = arguments::parse();
+    let (mut notes, _cleanup) = (Vec::new(), temporary::Cleanup);
+    let result = command.unpack(max_unpacked, &mut notes).and_then(|()| match &command {
         Command::Log(args) if !args.follow => output::through_pager(|out| log::run(args, &mut notes, out)),
         Command::Blame(args) => output::through_pager(|out| keys::blame(args, &mut notes, out)),
         Command::Diff(args) => output::through_pager(|out| diff::run(args, &mut notes, out)),
-        _ => run_without_pager(&cli.command, &mut notes),
-    };
+        _ => run_without_pager(&command, &mut notes),
+    });
+
     // After the pager has ended, so that the notes stay visible.
     print_notes(&mut notes);
-    let is_damaged = cli.command.damage().is_some_and(print_damage);
+    let is_damaged = command.damage().is_some_and(print_damage);
     match result {
         Ok(ExitStatus::Fine) | Err(CommandError::OutputClosed) => ExitCode::from(u8::from(is_damaged)),
         Ok(ExitStatus::Damaged) => ExitCode::from(1),
@@ -215,7 +264,7 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
         Command::Blame(args) => keys::blame(args, notes, out),
         Command::Show(args) => keys::show(args, notes, out),
         Command::Ls(args) => keys::ls(args, notes, out),
-        Command::Diff(args) => diff::run(args, notes, out),
+        Command::Diff(_) => unreachable!("the command has a pager"),
         Command::Top(args) => top::run(args, notes, out),
         Command::Plot(args) => plot::run(args, notes, out),
         Command::Dump(args) => dump::run(&args.common, &dump::Filter { from: args.from, to: args.to }, out),

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
+use ringd_storage::etcd::foreign::DATABASE_NAME;
 use ringd_storage::etcd::inspect::EtcdFiles;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
@@ -32,6 +33,9 @@ impl InspectedPath {
     pub fn find(path: &Path, wal_dir: Option<&Path>) -> Result<Self, CommandError> {
         let fail = |error: std::io::Error| CommandError::Message(format!("{}: {error}", path.display()));
         let metadata = std::fs::metadata(path).map_err(fail)?;
+        if metadata.is_dir() {
+            check_access(path)?;
+        }
         if let Some(files) = EtcdFiles::find(path, wal_dir)? {
             return Ok(Self::Etcd(files));
         }
@@ -71,6 +75,32 @@ impl InspectedPath {
             Ok(Self::Segment(FsMedium::open_live(parent.path(), is_live).map_err(fail)?, name.to_owned()))
         }
     }
+}
+
+/// Without access, a directory would look like one that has no files.
+fn check_access(path: &Path) -> Result<(), CommandError> {
+    for directory in ["", "member", "member/wal", "member/snap", "wal", "snap"].map(|name| path.join(name)) {
+        let files = std::fs::read_dir(&directory).map_err(|error| (directory.clone(), error));
+        let is_of_member = directory.ends_with("wal") || directory.ends_with("snap");
+        let opened = files.and_then(|files| {
+            let mut files = files.flatten().map(|file| file.path()).filter(|file| is_of_member && is_data(file));
+            files.try_for_each(|file| std::fs::File::open(&file).map(drop).map_err(|error| (file, error)))
+        });
+
+        if let Err((path, error)) = opened
+            && error.kind() == std::io::ErrorKind::PermissionDenied
+        {
+            return Err(CommandError::Message(format!(
+                "{}: {error}. Run ringwal as its owner, or as root",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn is_data(file: &Path) -> bool {
+    file.is_file() && (file.ends_with(DATABASE_NAME) || file.extension().is_some_and(|suffix| suffix == "wal"))
 }
 
 /// Whether a running member has removed the segment since it was listed.
