@@ -1,4 +1,4 @@
-//! `ringwal dump`, `stat` and `verify` for etcd's files.
+//! `ringwal dump` and `stat` for etcd's files.
 
 use std::rc::Rc;
 
@@ -23,15 +23,18 @@ fn object(value: Value) -> Map<String, Value> {
     if let Value::Object(object) = value { object } else { unreachable!("the value is an object") }
 }
 
-/// Reads all files, and returns their damage.
-pub fn check(args: &PathArgs) -> Result<(Rc<EtcdSource>, Vec<Damage>), CommandError> {
-    let damage = DamageList::default();
-    let source =
-        EtcdPath::find(&args.path, args.wal_dir.as_deref(), &damage)?.ok_or(ReadError::Outdated)?.read(Rc::clone)?;
+/// Reads all files, and runs `more`. Both are repeated if a running etcd removes something.
+pub fn read<T>(
+    args: &PathArgs,
+    damage: &DamageList,
+    more: impl Fn(&EtcdSource) -> T,
+) -> Result<(Rc<EtcdSource>, T), CommandError> {
+    let mut files = EtcdPath::find(&args.path, args.wal_dir.as_deref(), damage)?.ok_or(ReadError::Outdated)?;
+    let (source, result) = files.read(|source| (Rc::clone(source), more(source)))?;
     for (_, path) in &source.files.snapshots {
-        EtcdFiles::read_snapshot(path, &damage)?;
+        EtcdFiles::read_snapshot(path, damage)?;
     }
-    Ok((source, damage.take()))
+    Ok((source, result))
 }
 
 pub fn stat(args: &PathArgs, files: &EtcdFiles) -> Result<Map<String, Value>, CommandError> {
@@ -51,7 +54,8 @@ pub fn stat(args: &PathArgs, files: &EtcdFiles) -> Result<Map<String, Value>, Co
         records += 1;
     }
 
-    let (source, damage) = check(args)?;
+    let damage = DamageList::default();
+    let (source, ()) = read(args, &damage, |_| ())?;
     let database = source.database.as_ref().map(|database| {
         json!({
             "bytes": database.file_bytes, "clusterVersion": database.head.version.to_string(), "raftIndex": source.applied(),
@@ -68,7 +72,7 @@ pub fn stat(args: &PathArgs, files: &EtcdFiles) -> Result<Map<String, Value>, Co
         "terms": terms,
         "database": database,
         "snapshots": Vec::from_iter(files.snapshots.iter().filter_map(|(_, path)| Some(json!({"name": path.file_name()?.to_str()})))),
-        "damaged": Vec::from_iter(damage.iter().map(Damage::to_string)),
+        "damaged": Vec::from_iter(damage.take().iter().map(Damage::to_string)),
     })))
 }
 

@@ -15,6 +15,7 @@ use ringd_cli::man;
 mod output;
 mod plot;
 use ringd_cli::point;
+mod progress;
 mod similar;
 mod sizes;
 mod source;
@@ -23,6 +24,7 @@ mod temporary;
 mod top;
 mod unpack;
 mod verify;
+mod verify_etcd;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

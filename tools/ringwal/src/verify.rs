@@ -26,11 +26,19 @@ use crate::{CommandError, ExitStatus, PathArgs};
 const LIVE_TRIES: u32 = 20;
 
 /// A damaged place in a file.
-struct Finding {
-    file: String,
-    offset: u64,
-    verdict: String,
-    remedy: String,
+pub struct Finding {
+    pub file: String,
+    pub offset: u64,
+    pub verdict: String,
+    pub remedy: String,
+}
+
+#[derive(Default)]
+pub struct Report {
+    pub findings: Vec<Finding>,
+    pub notes: Vec<String>,
+    /// Whether etcd would start, if that is known.
+    pub starts: Option<bool>,
 }
 
 const PROGRAMS: [&str; 5] = ["cp", "mv", "ringctl", "ringd", "ringwal"];
@@ -38,10 +46,6 @@ const SNAPSHOT_REMEDY: &str = "leave the file: a member starts with an older sna
                                verify the whole directory to find out";
 const VALUE_REMEDY: &str = "leave the file: the member starts, and gets this value from another member; a single member \
                             logs the key: write the key again, or restore a backup";
-const ETCD_REMEDY: &str = "keep the files, whose other parts ringwal can read; replace this member if its cluster has others, or use \
-                           another backup";
-const NO_CHECKSUMS: &str =
-    "the pages of a database have no checksums: only the hash of a snapshot file reveals a changed value";
 const SKIPPED_REMEDY: &str = "leave the file, and check the disk: the member starts with all data, because a snapshot contains \
                               these entries; only the key history has a gap";
 const SEGMENT_REMEDY: &str = "verify the whole directory, which shows whether recovery needs this part of the log";
@@ -74,35 +78,30 @@ impl From<&Rejection> for Finding {
 
 /// Prints whether the files at `path` are damaged, and how to repair them.
 pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
-    let mut findings = Vec::new();
-    let mut notes = Vec::new();
+    let mut report = Report::default();
+    let Report { findings, notes, .. } = &mut report;
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
-        InspectedPath::Etcd(_) => {
-            let (source, damage) = crate::etcd::check(args)?;
-            notes.push(source.extent());
-            notes.extend(source.database.iter().map(|_| NO_CHECKSUMS.to_owned()));
-            for Damage { file, offset, what } in damage {
-                findings.push(Finding { file, offset, verdict: what, remedy: ETCD_REMEDY.to_owned() });
-            }
-        }
-        InspectedPath::Directory(found) => directory(&found, &mut findings, &mut notes)?,
-        InspectedPath::Segment(medium, name) => segment(&medium, &name, &mut findings, &mut notes),
+        InspectedPath::Etcd(_) => report = crate::verify_etcd::check(args)?,
+        InspectedPath::Directory(found) => directory(&found, findings, notes)?,
+        InspectedPath::Segment(medium, name) => segment(&medium, &name, findings, notes),
         InspectedPath::Snapshot(medium, name) => findings
             .extend(snapshot_file(&medium, &name).err().map(|(error, remedy)| Finding::of_snapshot(error, remedy))),
     }
-    let printed = print_report(&findings, &notes, args.json, out);
+    let printed = print_report(&report, args.json, out);
     // A closed pipe counts as success, and must not hide the damage.
-    if findings.is_empty() { Ok(printed.map(|()| ExitStatus::Fine)?) } else { Ok(ExitStatus::Damaged) }
+    if report.findings.is_empty() { Ok(printed.map(|()| ExitStatus::Fine)?) } else { Ok(ExitStatus::Damaged) }
 }
 
-fn print_report(findings: &[Finding], notes: &[String], json: bool, out: &mut dyn Write) -> std::io::Result<()> {
+fn print_report(Report { findings, notes, starts }: &Report, json: bool, out: &mut dyn Write) -> std::io::Result<()> {
     if json {
         let finding = |f: &Finding| {
             let Finding { file, offset, verdict, remedy } = f;
             json!({"file": file, "offset": offset, "verdict": verdict, "remedy": remedy, "commands": f.commands()})
         };
         let findings: Vec<Value> = findings.iter().map(finding).collect();
-        writeln!(out, "{}", json!({"ok": findings.is_empty(), "findings": findings, "notes": notes}))?;
+        let mut report = json!({"ok": findings.is_empty(), "findings": findings, "notes": notes});
+        starts.iter().for_each(|starts| report["starts"] = (*starts).into());
+        writeln!(out, "{report}")?;
     } else {
         for finding in findings {
             let [file, verdict, remedy] = [&finding.file, &finding.verdict, &finding.remedy].map(|text| item(text));
@@ -111,7 +110,8 @@ fn print_report(findings: &[Finding], notes: &[String], json: bool, out: &mut dy
         for note in notes {
             writeln!(out, "note: {}", item(note))?;
         }
-        let commands: Vec<&str> = findings.iter().flat_map(Finding::commands).collect();
+        let mut commands: Vec<&str> = findings.iter().flat_map(Finding::commands).collect();
+        commands.dedup();
         if !commands.is_empty() {
             writeln!(out, "\nin short:\n    {}", commands.join("\n    "))?;
         }
