@@ -16,6 +16,7 @@ mod output;
 mod plot;
 use ringd_cli::point;
 mod progress;
+mod rescue;
 mod similar;
 mod sizes;
 mod source;
@@ -78,6 +79,10 @@ enum Command {
     Dump(DumpArgs),
     /// Check whether a member would start on these files, and find their damage. Says how to repair it
     Verify(PathArgs),
+    /// Write a snapshot of etcd from a damaged member, and list what is lost or uncertain
+    ///
+    /// Exits with 0 if it has written the snapshot, also if something is lost.
+    Rescue(rescue::RescueArgs),
     /// Print the numbers and sizes of segments, records and snapshots
     Stat(PathArgs),
     /// Print the manual page
@@ -93,7 +98,7 @@ impl Command {
             Self::Diff(args) => &args.common,
             Self::Top(args) => &args.common,
             Self::Plot(args) => &args.common,
-            Self::Dump(_) | Self::Verify(_) | Self::Stat(_) | Self::Man => return None,
+            Self::Dump(_) | Self::Verify(_) | Self::Rescue(_) | Self::Stat(_) | Self::Man => return None,
         };
         Some(&common.damage)
     }
@@ -109,6 +114,7 @@ impl Command {
             | Self::Top(top::TopArgs { common, .. })
             | Self::Plot(plot::PlotArgs { common, .. }) => (&mut common.path, &mut common.backup),
             Self::Dump(DumpArgs { common, .. })
+            | Self::Rescue(rescue::RescueArgs { common, .. })
             | Self::Verify(common)
             | Self::Stat(common) => (&mut common.path, &mut common.backup),
             Self::Man => return Ok(()),
@@ -271,6 +277,7 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
         Command::Plot(args) => plot::run(args, notes, out),
         Command::Dump(args) => dump::run(&args.common, &dump::Filter { from: args.from, to: args.to }, out),
         Command::Verify(args) => verify::run(args, out),
+        Command::Rescue(args) => rescue::run(args, out),
         Command::Stat(args) => stat::run(args, out),
         Command::Man => Ok(out.write_all(man::page(&Cli::command()).as_bytes()).map(|()| ExitStatus::Fine)?),
     };
