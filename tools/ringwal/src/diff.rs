@@ -1,6 +1,7 @@
-//! `ringwal diff`: compares the keys at two moments.
+//! `ringwal diff`: compares the keys at two moments. `compare` finds the moments of two sources.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use clap::Args;
@@ -17,7 +18,8 @@ use crate::history::{HistoryReader, find_etcd, keys_below};
 use crate::keys::{fields, is_directory, requests_note, with_value};
 use crate::output::Out;
 use crate::similar::explain_missing_key;
-use crate::{CommandError, DirArgs, ExitStatus, api, point};
+use crate::unpack::unpack;
+use crate::{CommandError, DirArgs, ExitStatus, api, compare, point};
 
 /// Stands for a value that can't be read from its snapshot.
 const DAMAGED: &str = "(damaged)";
@@ -26,15 +28,15 @@ const DAMAGED: &str = "(damaged)";
 pub struct DiffArgs {
     #[command(flatten)]
     pub common: DirArgs,
-    /// First moment: a v2 index (4711), rev:N, raft:N, a UTC time (17:48 or 2026-12-17T17:48), or a time ago (2h)
-    #[arg(value_name = "A", value_parser = point::parse)]
-    from: PointInTime,
-    /// Second moment, in the same formats
-    #[arg(value_name = "B", value_parser = point::parse)]
-    to: PointInTime,
-    /// Compare only this v2 directory, and the v3 keys that begin with this text (/: all v3 keys)
-    #[arg(default_value = "/")]
-    key: String,
+    /// First moment: a v2 index (4711), rev:N, raft:N, a UTC time (17:48 or 2026-12-17T17:48), or a time ago (2h). Or a
+    /// second source like DIR, whose v3 keys are compared at the newest common revision. The exit code is 1 if they differ
+    #[arg(value_name = "A")]
+    first: PathBuf,
+    /// Second moment, in the same formats. Left out after a second source
+    #[arg(value_name = "B")]
+    second: Option<String>,
+    /// Compare only this v2 directory, and the v3 keys that begin with this text (/: all v3 keys) [default: /]
+    key: Option<String>,
     /// Show old and new values
     #[arg(short, long)]
     patch: bool,
@@ -49,7 +51,15 @@ pub struct DiffArgs {
     show_managed_fields: bool,
     /// Compare only keys of this API [default: both]
     #[arg(long, value_parser = api::parser())]
-    api: Option<ApiVersion>,
+    pub api: Option<ApiVersion>,
+}
+
+/// What is compared.
+pub struct Selection<'a> {
+    pub key: &'a str,
+    pub api: Option<ApiVersion>,
+    /// Whether a key with the same value counts as changed if its revisions or its lease differ.
+    pub compares_revisions: bool,
 }
 
 /// Whether a key has the same value at two moments. A damaged value only equals the same version of the key.
@@ -73,15 +83,15 @@ fn is_known(state: &Replay, entry: Option<&KeyEntry<'_>>, other: &KeyEntry<'_>) 
     )
 }
 
-fn open(args: &DiffArgs) -> Result<(HistoryReader, HistoryReader), CommandError> {
-    let Some(mut files) = find_etcd(&args.common)? else {
-        let at = |point| HistoryReader::at(&args.common, Some(point), &keys_below(&args.key));
-        return Ok((at(args.from)?, at(args.to)?));
+fn open(common: &DirArgs, [from, to]: [PointInTime; 2], key: &str) -> Result<[HistoryReader; 2], CommandError> {
+    let Some(mut files) = find_etcd(common)? else {
+        let at = |point| HistoryReader::at(common, Some(point), &keys_below(key));
+        return Ok([at(from)?, at(to)?]);
     };
 
     Ok(files.read(|source| {
-        let selected = keys_below(&args.key);
-        let wanted: Wanted = match (args.from, args.to) {
+        let selected = keys_below(key);
+        let wanted: Wanted = match (from, to) {
             // Both states have the versions that later changes replace. All others only matter if they are new.
             (PointInTime::Revision(from), PointInTime::Revision(to)) if from.min(to) >= source.compacted() => {
                 Rc::new(move |version| version.mod_revision > from.min(to) && selected(version))
@@ -89,24 +99,57 @@ fn open(args: &DiffArgs) -> Result<(HistoryReader, HistoryReader), CommandError>
             _ => selected,
         };
         let at = |point| EtcdHistory::at(source, Some(point), Rc::clone(&wanted)).map(HistoryReader::of_etcd);
-        Ok::<_, HistoryError>((at(args.from)?, at(args.to)?))
+        Ok::<_, HistoryError>([at(from)?, at(to)?])
     })??)
 }
 
-pub fn run(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
-    let (mut from, mut to) = open(args)?;
-    let (note, etcd, states) = (to.note(), to.etcd(), [&*from.replay(), &*to.replay()]);
+/// `limit` is that for unpacking a second source.
+pub fn run(args: &DiffArgs, limit: u64, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
+    let moment = |name, text: &str| {
+        point::parse(text).map_err(|why| CommandError::Message(format!("invalid value '{text}' for '<{name}>': {why}")))
+    };
+    let (first, is_path) =
+        (moment("A", &args.first.to_string_lossy()), args.first.exists() || args.first == Path::new("-"));
+
+    let moments = match (first, &args.second, &args.key) {
+        (Ok(first), Some(second), _) => [first, moment("B", second)?],
+        (_, key, None) if is_path => {
+            let content = unpack(&args.first, limit, notes)?;
+            let source = (content.as_deref().unwrap_or(&args.first), args.first.as_path());
+            return compare::run(args, source, key.as_deref().unwrap_or("/"), notes, out);
+        }
+        (Ok(_), None, _) => return Err(CommandError::Message("the second moment <B> is missing".to_owned())),
+        (Err(_), None, _) => {
+            return Err(CommandError::Message(format!("{}: no such file or directory", args.first.display())));
+        }
+        (Err(error), Some(_), _) => return Err(error),
+    };
+
+    let selection = Selection { key: args.key.as_deref().unwrap_or("/"), api: args.api, compares_revisions: false };
+    let readers = open(&args.common, moments, selection.key)?;
+    let note = readers[1].note();
+    print_differences(args, &selection, readers, notes, out)?;
+    notes.push(note);
+    Ok(ExitStatus::Fine)
+}
+
+/// Returns the number of printed keys.
+pub fn print_differences(
+    args: &DiffArgs,
+    &Selection { key, api, compares_revisions }: &Selection<'_>,
+    [mut from, mut to]: [HistoryReader; 2],
+    notes: &mut Vec<String>,
+    out: &mut Out,
+) -> Result<u64, CommandError> {
+    let (etcd, states) = ([from.etcd(), to.etcd()], [&*from.replay(), &*to.replay()]);
     notes.extend(states.into_iter().find_map(requests_note));
 
-    let [mut old, mut new] = states.map(|state| each_below(&state.machine, &args.key, args.api, true).peekable());
-    if old.peek().is_none()
-        && new.peek().is_none()
-        && !states.iter().any(|state| is_directory(&state.machine, &args.key))
-    {
-        notes.push(explain_missing_key(&args.common, &args.key));
+    let [mut old, mut new] = states.map(|state| each_below(&state.machine, key, api, true).peekable());
+    if old.peek().is_none() && new.peek().is_none() && !states.iter().any(|state| is_directory(&state.machine, key)) {
+        notes.push(explain_missing_key(&args.common, key));
     }
 
-    let mut has_hidden = false;
+    let (mut has_hidden, mut count) = (false, 0);
     loop {
         let order = match (old.peek(), new.peek()) {
             (None, None) => break,
@@ -123,7 +166,7 @@ pub fn run(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
         let needs_values = order.is_eq() || args.patch || args.decode || args.common.json;
         let load = |state, entry| if needs_values { with_value(state, entry) } else { entry };
         let (before, after) = (before.map(|entry| load(states[0], entry)), after.map(|entry| load(states[1], entry)));
-        etcd.iter().try_for_each(|source| source.check())?;
+        etcd.iter().flatten().try_for_each(|source| source.check())?;
 
         let (mut before, mut after) = (before.as_ref(), after.as_ref());
         let (node, state) =
@@ -133,11 +176,13 @@ pub fn run(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
                 (before, after) = (None, None);
                 ('?', "unknown", Color::Dim)
             }
-            (Some(before), Some(after)) if is_unchanged(before, after) => continue,
+            (Some(KeyEntry::V3(before)), Some(KeyEntry::V3(after))) if before == after => continue,
+            (Some(before), Some(after)) if !compares_revisions && is_unchanged(before, after) => continue,
             (Some(_), Some(_)) => ('~', "changed", Color::Odd),
             (Some(_), None) => ('-', "gone", Color::Bad),
             (None, _) => ('+', "new", Color::Good),
         };
+        count += 1;
 
         let diff = args.decode.then(|| {
             let compared = [before.and_then(value_in_diff), after.and_then(value_in_diff)];
@@ -175,6 +220,5 @@ pub fn run(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
     }
 
     notes.extend(has_hidden.then(|| SECRETS_NOTE.to_owned()));
-    notes.push(note);
-    Ok(ExitStatus::Fine)
+    Ok(count)
 }

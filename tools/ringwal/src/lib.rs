@@ -5,6 +5,7 @@
 mod api;
 use ringd_cli::arguments;
 mod changes;
+mod compare;
 mod diff;
 mod dump;
 mod etcd;
@@ -69,7 +70,7 @@ enum Command {
     Show(keys::ShowArgs),
     /// List the keys of a directory, now or in the past
     Ls(keys::AtArgs),
-    /// Compare the keys at two moments: + new, - deleted, ~ changed, ? unknown
+    /// Compare the keys at two moments, or in two sources: + new, - deleted, ~ changed, ? unknown
     Diff(diff::DiffArgs),
     /// Show which keys fill the store, or which keys, clients or members cause the most writes
     Top(top::TopArgs),
@@ -225,7 +226,7 @@ pub fn main() -> ExitCode {
     let result = command.unpack(max_unpacked, &mut notes).and_then(|()| match &command {
         Command::Log(args) if !args.follow => output::through_pager(|out| log::run(args, &mut notes, out)),
         Command::Blame(args) => output::through_pager(|out| keys::blame(args, &mut notes, out)),
-        Command::Diff(args) => output::through_pager(|out| diff::run(args, &mut notes, out)),
+        Command::Diff(args) => output::through_pager(|out| diff::run(args, max_unpacked, &mut notes, out)),
         _ => run_without_pager(&command, &mut notes),
     });
 
