@@ -151,6 +151,7 @@ pub mod tools {
     mod old_data;
     mod old_interface;
     mod private_files;
+    mod rescue;
     mod ringbench;
     mod ringbench_loads;
     mod ringctl;

@@ -9,6 +9,7 @@ use ringd_testkit::v3::{delete_request, put_request};
 use ringd_testkit::{Instance, StopOnDrop, build_program, etcd_program, wait_for, wait_until};
 
 use super::copies::DirectoryCopy;
+use super::store::Rescue;
 use super::workload::{compact, state_at};
 use super::{Replacement, objects, printed, ringwal, started};
 use crate::replace::replacement::Program::{Etcd, Ringd};
@@ -40,6 +41,7 @@ fn entries_that_were_never_committed_change_no_state() {
     let lost = objects(0, &path, "log key").pop().unwrap();
     assert!(lost["value"] == "lost" && lost["committed"] == false && lost["revision"].is_null(), "{lost}");
     assert_eq!(printed(0, &path, "show key"), "committed\n");
+    assert_eq!(Rescue::of(&path, "").listed["key"], "uncommitted");
 
     others(alone).into_iter().for_each(|member| cluster.launch(member, Etcd));
     cluster.put(others(alone)[0], "other", "later");

@@ -1,11 +1,16 @@
 //! `ringwal` and `ringctl restore` read the files of a real etcd, and must agree with what that etcd answers.
 
+mod backups;
 mod copies;
 mod damage;
+mod incidents;
 mod members;
+mod pages;
 mod refusals;
+mod rescue;
 mod restore;
 mod results;
+mod store;
 mod workload;
 
 use std::path::Path;

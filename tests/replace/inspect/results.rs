@@ -38,7 +38,7 @@ fn check_source(etcd: &Workload, path: &Path, (first, last): (i64, i64)) {
         );
     }
 
-    for line in ["verify", "stat", "dump", "blame", "top", "top --writes", "log --feed", "log -p -r -n 3"] {
+    for line in ["stat", "dump", "blame", "top", "top --writes", "log --feed", "log -p -r -n 3"] {
         assert!(!printed(0, path, line).is_empty(), "{line}");
     }
     for (line, expected) in [
@@ -67,6 +67,9 @@ fn keys_values_and_revisions_are_those_of_etcd() {
     check_source(&etcd, &copy.database, stored);
     check_source(&etcd, &etcd.snapshot.0, (1, etcd.snapshot.1));
     check_source(&etcd, &etcd.copy_with_old_database().path, all);
+    for path in [&copy.path, &copy.log, &copy.database, &etcd.snapshot.0, &etcd.copy_with_old_database().path] {
+        assert!(printed(0, path, "verify").ends_with("ok\n"));
+    }
     assert!(contents() == before);
 
     let lines = objects(0, &etcd.cluster.nodes[0].data_dir.join("member/wal"), "log --refused");

@@ -1,13 +1,14 @@
 //! Kubernetes runs on etcd. A deleted namespace returns from etcd's files, although etcd has compacted its history.
+//! A broken etcd returns from a rescue.
 
 use std::process::Command;
 
 use ringd_messages::v3::CompactionRequest;
-use ringd_testkit::{Instance, scratch, wait_until};
+use ringd_testkit::{Instance, installed_path, scratch, wait_until, without_settings};
 use serde_json::json;
 
 use super::shop::{Shop, encryption_flag, revision, run};
-use crate::replace::replacement::Replacement;
+use crate::replace::replacement::{Program, Replacement};
 use crate::tools::common::{ringwal, text};
 
 const OBJECTS: &str =
@@ -123,4 +124,56 @@ fn an_outdated_snapshot_harms_neither_its_cluster_nor_another_one() {
     other.wait_for_rollout("shop");
     other.assert_healthy();
     assert_eq!(other.kubectl("get secrets --all-namespaces --output name"), "secret/own\n");
+}
+
+#[test]
+fn kubernetes_continues_on_a_rescued_store() {
+    let mut cluster = Replacement::new(1, &["--snapshot-count=50", "--max-wals=1"]);
+    cluster.start_etcd();
+    let (path, client) = (cluster.nodes[0].data_dir.clone(), cluster.grpc(0));
+    let shop = Shop::start(&cluster.nodes[0], &[]);
+    shop.install("shop", "volume");
+    shop.finish_jobs("shop");
+
+    // The log has only the later objects.
+    (0..200).for_each(|number| _ = client.put("filler", &"x".repeat(if number < 70 { 1 << 20 } else { 1 })));
+    wait_until("etcd to remove its first log file", || {
+        !path.join("member/wal/0000000000000000-0000000000000000.wal").exists()
+    });
+    client.call(&CompactionRequest { revision: revision(&cluster.nodes[0]), physical: true }).unwrap();
+    shop.kubectl("create configmap late --namespace shop --from-literal=written=last");
+    let objects = shop.kubectl(OBJECTS);
+
+    cluster.kill(0);
+    let verified = ringwal(&path, "verify", &[]);
+    assert!(verified.status.success(), "{verified:?}");
+    let mut database = std::fs::read(path.join("member/snap/db")).unwrap();
+    database[..8192].fill(0);
+    std::fs::write(path.join("member/snap/db"), database).unwrap();
+    cluster.refused(0, Program::Etcd);
+
+    // The printed command runs with the flags of the member, while the kube-apiserver keeps its caches.
+    let file = cluster.scratch.path().join("rescued.db");
+    let report = text(&ringwal(&path, "rescue", &[&file.display().to_string()]).stdout);
+    assert!(report.contains("nothing is known to be lost"), "{report}");
+    let mut words = report.lines().last().unwrap().split_whitespace();
+    let mut restore = Command::new(installed_path("etcd-3.5").join(words.next().unwrap()));
+    restore.args(words).args(["--name", &cluster.nodes[0].name, "--initial-cluster", &cluster.initial(&[0])]);
+    restore.args(["--initial-advertise-peer-urls", &cluster.nodes[0].peer_url]).current_dir(cluster.scratch.path());
+    assert!(restore.status().unwrap().success());
+
+    std::fs::rename(&path, cluster.scratch.path().join("broken")).unwrap();
+    std::fs::rename(cluster.scratch.path().join("rescued.etcd"), &path).unwrap();
+    let mut newer = without_settings(Command::new(installed_path("etcd-3.5").join("etcd")));
+    newer.args(cluster.command_of(0, Program::Etcd).get_args());
+    cluster.spawn_command(0, newer);
+    cluster.wait_for_reads(0);
+
+    wait_until("the caches to be read again", || {
+        let list = shop.kubernetes.try_request("GET", "/api/v1/configmaps?resourceVersion=0", "");
+        let list = list.and_then(|(_, list)| serde_json::from_str::<serde_json::Value>(&list).ok()).unwrap_or_default();
+        list["metadata"]["resourceVersion"].as_str().and_then(|version| version.parse().ok()) > Some(1_000_000_000_u64)
+    });
+    shop.assert_healthy();
+    assert_eq!(shop.kubectl(OBJECTS), objects);
 }
