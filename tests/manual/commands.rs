@@ -278,6 +278,6 @@ macro_rules! tests_of_pages {
 
 tests_of_pages! {
     archive backups benchmarks checklist clusters compaction configuration etcd_files etcd fleets history_reference history kubernetes
-    learners migrate monitoring operating programs proxies quorum recipes restore ringbench secure_cluster tls troubleshooting undo
+    learners migrate monitoring operating programs proxies quorum recipes rescue restore ringbench secure_cluster tls troubleshooting undo
     upgrade
 }

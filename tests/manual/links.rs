@@ -11,7 +11,7 @@ use crate::tools::common::read;
 
 /// Reasons to skip blocks, with the number of blocks.
 const NOT_RUN: &[(&str, usize)] = &[
-    ("builds ringd from a repository", 1),
+    ("builds ringd from a repository", 2),
     ("installs packages", 1),
     ("needs Docker; tests/package/container.py runs the image", 4),
     ("needs Kubernetes; tests/package/kubernetes.sh runs the pods", 3),
