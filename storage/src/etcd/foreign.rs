@@ -53,6 +53,7 @@ pub(super) fn begins_log(bytes: &[u8]) -> bool {
 
 /// Whether a file begins like a bbolt file: with a page header and the magic number.
 #[must_use]
+#[doc(hidden)]
 pub fn begins_database(bytes: &[u8]) -> bool {
     bytes.get(16..20) == Some(&MAGIC.to_le_bytes())
 }
