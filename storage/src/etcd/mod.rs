@@ -29,6 +29,8 @@ mod locks;
 #[doc(hidden)]
 pub mod notes;
 #[doc(hidden)]
+pub mod output;
+#[doc(hidden)]
 pub mod rescue;
 #[doc(hidden)]
 pub mod schema;

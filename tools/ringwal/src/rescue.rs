@@ -10,7 +10,8 @@ use ringd_core::history::change::put_text;
 use ringd_core::history::replay::rescue::{Doubt, Rescue, Rescued};
 use ringd_core::history::text::escape;
 use ringd_input::terminal::item;
-use ringd_storage::etcd::rescue::{Hashed, Spool};
+use ringd_storage::etcd::output::Hashed;
+use ringd_storage::etcd::rescue::Spool;
 use serde_json::{Map, Value, json};
 use tempfile::NamedTempFile;
 

@@ -4,14 +4,12 @@
 //! [`Transaction`]s, of which the older ones may be partly overwritten, and [`Leaves`] that belong to none of them.
 
 mod leaves;
-mod output;
 mod spool;
 mod tables;
 mod transaction;
 mod tree;
 
 pub use leaves::Leaves;
-pub use output::Hashed;
 pub use spool::{Spool, Version};
 pub use tables::Tables;
 pub use transaction::{Hole, Piece, Transaction};

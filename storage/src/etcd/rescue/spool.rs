@@ -6,10 +6,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write};
 use std::os::unix::fs::FileExt as _;
 
-use super::output::write_database;
 use super::{Progress, Tables};
 use crate::etcd::bolt_reader::word64;
-use crate::etcd::schema::VersionKey;
+use crate::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey};
 use crate::ids::Revision;
 use crate::payload::detached::ValueLocation;
 use crate::payload::key_value::KeyValueRecord;
@@ -114,11 +113,16 @@ impl Spool {
         to: &mut dyn Write,
     ) -> io::Result<()> {
         let mut message = Vec::new();
-        write_database(tables, to, &mut |step, put| {
+        tables.write(to, |buckets| {
+            let step = if buckets.is_measuring { "measuring the snapshot" } else { "writing the snapshot" };
             self.for_each((step, progress), |number, version| {
+                if !is_kept[number] {
+                    return Ok(());
+                }
+
                 message.clear();
                 version.encode_into(&mut message);
-                if is_kept[number] { put(version.at, &message) } else { Ok(()) }
+                buckets.put(version.at.encode(&mut [0; VERSION_KEY_BYTES_MAX]), &message)
             })
         })
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::output::write_database;
 use crate::etcd::file::EtcdFile;
 use crate::etcd::import::{LOST_LEASE_SECONDS, SortedItems, items_without_keys};
 use crate::etcd::inspect::REVISION_LIMIT;
+use crate::etcd::output::{Buckets, write_database};
 use crate::etcd::schema::{
     VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease, read_alarm, read_any_role, read_lease, read_number,
     read_user_parts,
@@ -121,10 +121,28 @@ impl Tables {
         self.bucket_mut(bucket::LEASE).insert(id.get().to_be_bytes().into(), value);
     }
 
+    /// Writes a database with these tables. `add_versions` is called once in each pass.
+    pub(super) fn write(
+        &self,
+        file: &mut dyn Write,
+        mut add_versions: impl FnMut(&mut Buckets<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        write_database(file, |buckets| {
+            for (name, items) in &self.0 {
+                items.iter().try_for_each(|(key, value)| buckets.put(key, value))?;
+                if name == bucket::KEY {
+                    add_versions(buckets)?;
+                }
+                buckets.end_bucket(name);
+            }
+            Ok(())
+        })
+    }
+
     /// The leases, users and roles, as the items of a snapshot.
     pub fn snapshot_items(&self) -> io::Result<SortedItems> {
         let mut file = File::from(memfd_create("tables", MemfdFlags::CLOEXEC)?);
-        write_database(self, &mut file, &mut |_, _| Ok(()))?;
+        self.write(&mut file, |_| Ok(()))?;
         EtcdFile::read_unhashed(FsFile::new(file)).and_then(|file| items_without_keys(&file)).map_err(io::Error::other)
     }
 }

@@ -6,10 +6,9 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use ringd_storage::dir::private;
-use ringd_storage::etcd::bolt::Shape;
-use ringd_storage::etcd::bolt_writer::BoltWriter;
 use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile};
 use ringd_storage::etcd::hash::hash_keys;
+use ringd_storage::etcd::output::write_database;
 use ringd_storage::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name};
 use ringd_storage::ids::Revision;
 use ringd_storage::io::fs::FsFile;
@@ -29,8 +28,6 @@ const BUCKETS: [&str; 10] = [
     bucket::MEMBERS_REMOVED,
     bucket::META,
 ];
-/// The file is written in parts of about this size.
-const PART_BYTES: usize = 1 << 20;
 
 /// Writes a copy of `original` whose revision is higher by `amount`, and opens the copy.
 pub fn copy(original: &EtcdFile<FsFile>, amount: u64, path: &Path) -> Result<EtcdFile<FsFile>, String> {
@@ -54,42 +51,26 @@ type Item<'a> = (&'a str, &'a [u8], &'a [u8]);
 
 /// Writes a copy of a database in which `added` are added or replaced, at most one in each bucket.
 pub fn write_with_items(original: &EtcdFile<FsFile>, added: &[Item<'_>], to: &mut dyn Write) -> Result<(), EtcdFault> {
-    // The first page contains the size of the file, so a first run only measures the size.
-    let shape = write_items(original, added, Shape::default(), &mut io::sink())?;
-    write_items(original, added, shape, to)?;
-    Ok(())
-}
+    write_database(to, |buckets| {
+        for bucket in BUCKETS {
+            let Some(mut items) = original.items(bucket)? else { continue };
+            let mut added = added.iter().find(|(name, ..)| *name == bucket).map(|&(_, key, value)| (key, value));
 
-fn write_items(
-    original: &EtcdFile<FsFile>,
-    added: &[Item<'_>],
-    shape: Shape,
-    to: &mut dyn Write,
-) -> Result<Shape, EtcdFault> {
-    let mut out = Vec::new();
-    let mut writer = BoltWriter::begin(shape, &mut out);
-    for bucket in BUCKETS {
-        let Some(mut items) = original.items(bucket)? else { continue };
-        let mut added = added.iter().find(|(name, ..)| *name == bucket).map(|&(_, key, value)| (key, value));
-        while let Some(item) = items.next()? {
-            if let Some((key, value)) = added.take_if(|(key, _)| *key <= item.key) {
-                writer.put(key, value, &mut out);
-                if key == item.key {
-                    continue;
+            while let Some(item) = items.next()? {
+                if let Some((key, value)) = added.take_if(|(key, _)| *key <= item.key) {
+                    buckets.put(key, value)?;
+                    if key == item.key {
+                        continue;
+                    }
                 }
+                buckets.put(item.key, item.value)?;
             }
-            writer.put(item.key, item.value, &mut out);
-            if out.len() >= PART_BYTES {
-                to.write_all(&out)?;
-                out.clear();
+
+            if let Some((key, value)) = added {
+                buckets.put(key, value)?;
             }
+            buckets.end_bucket(bucket);
         }
-        if let Some((key, value)) = added {
-            writer.put(key, value, &mut out);
-        }
-        writer.end_bucket(bucket.as_bytes(), &mut out);
-    }
-    let shape = writer.finish(&mut out);
-    to.write_all(&out)?;
-    Ok(shape)
+        Ok(())
+    })
 }
