@@ -1,10 +1,11 @@
 //! Rescues after random damage, from members that differ, and those that are refused.
 
 use std::fs;
+use std::process::Command;
 
 use ringd_messages::v3::PermissionType;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{flip_bit, wait_until};
+use ringd_testkit::{build_program, flip_bit, wait_until};
 
 use super::copies::{DATABASE, DirectoryCopy};
 use super::pages::{self, PAGE};
@@ -137,6 +138,10 @@ fn a_member_that_has_skipped_an_entry_is_found() {
         code == 1 && out.contains("- skipped") && out.contains(&format!("first differ at rev:{skipped};")),
         "{out}{err}"
     );
+    let mut unread = Command::new(build_program("ringwal"));
+    unread.arg("diff").args([&paths[0], &paths[2]]).stdout(std::io::pipe().unwrap().1);
+    assert_eq!(unread.status().unwrap().code(), Some(1), "a closed pipe hides the difference");
+
     let (code, out, err) = ringwal(&paths[0], &format!("diff {}", paths[1].display()));
     assert!(code == 0 && out.starts_with("they are equal"), "{out}{err}");
     assert_eq!(ringwal(&paths[0], &format!("diff {} before", paths[2].display())).0, 0);

@@ -122,7 +122,11 @@ pub fn run(
     let first = if has_common { first_difference(sources, &common, key)? } else { None };
 
     let selection = Selection { key, api: Some(ApiVersion::V3), compares_revisions: true };
-    let count = print_differences(args, &selection, at(sources, compared, key)?, notes, out)?;
+    let count = match print_differences(args, &selection, at(sources, compared, key)?, notes, out) {
+        // Only differences are printed.
+        Err(CommandError::OutputClosed) if has_common => return Ok(ExitStatus::Damaged),
+        printed => printed?,
+    };
     let first = first.or((has_common && count > 0).then_some(newest));
 
     let summary = match first {
@@ -136,6 +140,6 @@ pub fn run(
         None if has_common => format!("they are equal from rev:{oldest} to rev:{newest}"),
         None => format!("they have no common revision; {count} keys differ between their newest states"),
     };
-    writeln!(out, "{summary}")?;
-    Ok(if first.is_some() { ExitStatus::Damaged } else { ExitStatus::Fine })
+    let printed = writeln!(out, "{summary}");
+    if first.is_some() { Ok(ExitStatus::Damaged) } else { Ok(printed.map(|()| ExitStatus::Fine)?) }
 }

@@ -267,7 +267,8 @@ fn print_damage(damage: &DamageList) -> bool {
 }
 
 fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitStatus, CommandError> {
-    let out = &mut output::buffered();
+    let mut stdout = output::buffered();
+    let out = &mut stdout;
     let result = match command {
         Command::Log(args) => log::run(args, notes, out),
         Command::Blame(args) => keys::blame(args, notes, out),
@@ -282,10 +283,5 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
         Command::Stat(args) => stat::run(args, out),
         Command::Man => Ok(out.write_all(man::page(&Cli::command()).as_bytes()).map(|()| ExitStatus::Fine)?),
     };
-    let flushed = out.flush();
-    match result? {
-        // A closed pipe counts as success, and must not hide the damage.
-        ExitStatus::Damaged => Ok(ExitStatus::Damaged),
-        status => Ok(flushed.map(|()| status)?),
-    }
+    output::finish(stdout, result)
 }

@@ -26,10 +26,19 @@ pub fn through_pager(
     }
 
     let result = write(&mut out);
-    let flushed = out.flush();
-    drop(out);
+    let result = finish(out, result);
     if let Some(mut pager) = pager {
         pager.wait()?;
     }
-    result.and_then(|outcome| Ok(flushed.map(|()| outcome)?))
+    result
+}
+
+/// Flushes and closes the output of a command that has ended with `result`.
+pub fn finish(mut out: Out, result: Result<ExitStatus, CommandError>) -> Result<ExitStatus, CommandError> {
+    let flushed = out.flush();
+    match result? {
+        // A closed pipe counts as success, and must not hide the damage.
+        ExitStatus::Damaged => Ok(ExitStatus::Damaged),
+        status => Ok(flushed.map(|()| status)?),
+    }
 }
