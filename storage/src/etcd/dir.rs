@@ -26,6 +26,7 @@ use crate::etcd::foreign::{self, DATABASE_NAME};
 use crate::etcd::schema::{bucket, name, read_number};
 use crate::ids::{MemberId, RaftIndex, SegmentSeq};
 use crate::io::fs::FsFile;
+use crate::io::medium::StoredFile as _;
 use crate::log::format::{HardState, Identity, OWNER_NAME, SnapshotMarker};
 use crate::snapshot::snapshot_name;
 
@@ -280,6 +281,11 @@ struct Database {
 impl Database {
     fn open(path: PathBuf) -> Result<Option<Self>, DirError> {
         let Some(file) = open_if_present(&path)?.map(FsFile::new) else { return Ok(None) };
+        // bbolt creates a new database in an empty file.
+        if file.len_bytes().map_err(failed("read", &path))? == 0 {
+            return Ok(None);
+        }
+
         let read = || Ok(EtcdFile::read_unhashed(file.clone())?.value(bucket::META, name::CONSISTENT_INDEX)?);
         let applied =
             read().map_err(|fault: EtcdFault| DirError::Invalid { path: path.clone(), why: fault.to_string() })?;

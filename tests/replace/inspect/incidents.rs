@@ -5,11 +5,12 @@ use std::fs;
 use ringd_messages::v3::*;
 use ringd_testkit::flip_bit;
 
-use super::copies::DirectoryCopy;
+use super::copies::{DATABASE, DirectoryCopy};
 use super::pages::{self, PAGE};
 use super::store::{LEASE, Rescue, Store, etcd_starts, key, value};
 use super::workload::state_at;
-use super::{objects, printed, ringwal};
+use super::{objects, printed, ringwal, started};
+use crate::replace::replacement::Program::Ringd;
 
 fn edit(copy: &DirectoryCopy, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(&copy.database).unwrap();
@@ -93,7 +94,24 @@ fn a_damaged_log_costs_no_key() {
     let head = [&400_u64.to_le_bytes()[..], b"\x08\x02\x10\x01\x1a\x89\x03 the beginning of an entry"].concat();
     fs::write(&copy.log, [fs::read(&copy.log).unwrap(), head].concat()).unwrap();
     assert!(printed(1, &copy.path, "verify").contains("longer than the rest of the file"));
-    assert_eq!(state_at(&Rescue::of(&copy.path, "").restore().grpc(0), 0), store.state);
+    let rescue = Rescue::of(&copy.path, "");
+    assert!(rescue.listed.is_empty(), "{}", rescue.summary);
+    assert_eq!(state_at(&rescue.restore().grpc(0), 0), store.state);
+}
+
+#[test]
+fn an_empty_database_stops_neither_etcd_nor_ringd() {
+    let mut cluster = started(1, &[]);
+    let path = cluster.nodes[0].data_dir.clone();
+    cluster.put(0, "key", "value");
+    cluster.stop(0);
+
+    fs::write(path.join(DATABASE), "").unwrap();
+    assert!(etcd_starts(&path));
+    assert_ne!(objects(1, &path, "verify")[0]["starts"], false);
+
+    cluster.start(0, Ringd);
+    assert_eq!(cluster.get(0, "key").as_deref(), Some("value"));
 }
 
 #[test]
