@@ -174,6 +174,16 @@ impl Window {
     }
 }
 
+impl WalFile {
+    /// Whether the file ends within the record at `at`.
+    #[doc(hidden)]
+    pub fn is_cut_at(&self, at: u64) -> Result<bool, DirError> {
+        let mut window = Window::open(&self.path)?;
+        let (_, end, _) = window.head(at)?;
+        Ok(end > window.length)
+    }
+}
+
 /// Why etcd refuses the incomplete record at the end of its log. ringd accepts more of them.
 pub(super) fn refusal_of_torn_end(path: &Path, at: u64) -> Result<Option<&'static str>, DirError> {
     let mut window = Window::open(path)?;

@@ -100,6 +100,32 @@ fn a_damaged_log_costs_no_key() {
 }
 
 #[test]
+fn a_copy_that_ends_within_the_log_is_not_called_complete() {
+    let store = Store::run();
+    let copy = store.copy();
+    let (log, last) = (fs::read(&copy.log).unwrap(), value(1290, 5));
+    fs::write(&copy.log, &log[..log.windows(last.len()).rposition(|bytes| bytes == last.as_bytes()).unwrap()]).unwrap();
+
+    fs::write(&copy.database, &store.previous_database).unwrap();
+    let rescue = Rescue::of(&copy.path, "");
+    assert!(rescue.summary["losses"].to_string().contains("ends within a record"), "{}", rescue.summary);
+
+    // A torn write was never acknowledged.
+    let cut = fs::read(&copy.log).unwrap();
+    fs::write(&copy.log, [&cut[..], &[0; PAGE]].concat()).unwrap();
+    assert!(Rescue::of(&copy.path, "").is_complete());
+
+    // Without the last transaction, nothing shows how long the log was.
+    fs::write(&copy.log, cut).unwrap();
+    for database in [[&[0; 2 * PAGE], &store.previous_database[2 * PAGE..]].concat(), Vec::new()] {
+        fs::write(&copy.database, database).unwrap();
+        let rescue = Rescue::of(&copy.path, "");
+        rescue.check(&rescue.keys(), &store.state, "a cut log");
+        assert_eq!(rescue.listed[&key(1290)], "uncertain");
+    }
+}
+
+#[test]
 fn an_empty_database_stops_neither_etcd_nor_ringd() {
     let mut cluster = started(1, &[]);
     let path = cluster.nodes[0].data_dir.clone();

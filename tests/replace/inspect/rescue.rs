@@ -54,8 +54,16 @@ fn rescue_at_random(original: &DirectoryCopy, first: u64, state: &[serde_json::V
             if random.below(5) > 0 {
                 damage_pages(&random, &mut file);
             }
+            let log_bytes = fs::metadata(&original.log).unwrap().len() as usize;
             for _ in 0..random.pick(&[0, 0, 1, 3]) {
-                flip_bit(&original.log, random.below(fs::metadata(&original.log).unwrap().len() as usize) as u64);
+                flip_bit(&original.log, random.below(log_bytes) as u64);
+            }
+
+            // Nothing can reveal a cut between two records, whose offsets are even.
+            if random.below(6) == 0 {
+                let lost = random.below(random.pick(&[log_bytes / 50, log_bytes - 2]));
+                let log = fs::File::options().write(true).open(&original.log).unwrap();
+                log.set_len((log_bytes - 2 - lost) as u64 | 1).unwrap();
             }
         }
         fs::write(&original.database, file).unwrap();

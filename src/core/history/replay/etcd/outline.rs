@@ -76,7 +76,10 @@ pub(super) struct LogOutline {
     pub gaps: Vec<(RaftIndex, RaftIndex)>,
     pub begins_with_cluster: bool,
     pub ends_with_damage: bool,
+    /// The offset of an incomplete last record.
     pub torn_end: Option<u64>,
+    /// Whether the file ends within that record. A crash rather leaves zeros, because etcd allocates its files in advance.
+    pub is_cut: bool,
     /// The last entry before the first request.
     pub last_of_bootstrap: RaftIndex,
     pub own: Option<MemberId>,
@@ -110,11 +113,14 @@ impl LogOutline {
         // A stable sort would need more memory.
         log.requests.sort_unstable_by_key(|request| (request.key, request.order));
         log.puts.sort_unstable();
+
+        let is_cut = files.log.last().zip(entries.torn_end()).map_or(Ok(false), |(file, at)| file.is_cut_at(at))?;
         Ok(Self {
             committed: entries.commit(),
             begins_with_cluster: log.start == RaftIndex::ZERO && log.last > log.start && !entries.begins_with_snapshot,
             ends_with_damage: entries.ends_with_damage,
             torn_end: entries.torn_end(),
+            is_cut,
             own: entries.member,
             ..log
         })

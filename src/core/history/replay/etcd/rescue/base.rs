@@ -85,6 +85,8 @@ pub(super) struct Base<'t> {
     pub is_last: bool,
     /// The last entry in any transaction.
     pub newest: RaftIndex,
+    /// Whether that is known to be the last transaction which etcd has written.
+    pub knows_last_transaction: bool,
     pub disagrees: bool,
 }
 
@@ -92,17 +94,21 @@ impl<'t> Base<'t> {
     pub fn choose(transactions: &'t [Transaction], surveys: &[Survey], log: &LogOutline) -> Self {
         let newest = transactions.first();
         let applied = newest.map_or(RaftIndex::ZERO, |newest| newest.tables.applied());
+        let knows_last_transaction = newest.is_some_and(|newest| newest.is_last && !newest.is_snapshot);
+        let empty =
+            Self { transaction: None, is_last: true, newest: applied, knows_last_transaction, disagrees: false };
+
         let replaces = |newest: &Transaction| newest.has_root || log.whole_until(RaftIndex::ZERO) == log.last;
         if newest.is_none_or(|newest| log.begins_with_cluster && replaces(newest))
             && log.whole_until(RaftIndex::ZERO) >= applied
         {
-            return Self { transaction: None, is_last: true, newest: applied, disagrees: false };
+            return empty;
         }
 
         let whole = || surveys.iter().position(|survey| survey.is_whole);
         let chosen = surveys.iter().position(Survey::is_flawless).or_else(whole).unwrap_or(0);
         let (transaction, disagrees) = (&transactions[chosen], !surveys[chosen].disagreements.is_empty());
-        Self { transaction: Some(transaction), is_last: chosen == 0 && transaction.is_last, newest: applied, disagrees }
+        Self { transaction: Some(transaction), is_last: chosen == 0 && transaction.is_last, disagrees, ..empty }
     }
 
     pub fn tables(&self) -> Option<&'t Tables> {

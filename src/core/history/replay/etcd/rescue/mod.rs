@@ -156,7 +156,9 @@ fn describe_end(base: &Base<'_>, log: &LogOutline, has_tail: bool, losses: &mut 
             "no database tells the state before the log: older keys, leases and users may be missing, and authentication may be OFF".into(),
         );
     }
-    if log.ends_with_damage && log.last >= applied && log.committed <= end {
+    // The last transaction of the database limits what a log can have lost at its end.
+    let is_log_last = log.last >= applied && log.committed <= end;
+    if is_log_last && (log.ends_with_damage || log.is_cut && !base.knows_last_transaction) {
         losses.push(format!("the log is damaged after raft:{end}, where it may have had further entries"));
     }
     if base.has_root() && (has_tail || !base.is_last && log.last < base.newest) {
@@ -170,6 +172,10 @@ fn describe_end(base: &Base<'_>, log: &LogOutline, has_tail: bool, losses: &mut 
     if base.has_root() && log.last < applied && !base.is_snapshot() {
         let what = "no log continues the database, which can lack the writes of about its last 100 ms";
         losses.push(format!("{what}, after raft:{applied}"));
+    } else if is_log_last && log.is_cut && !is_unknown {
+        losses.push(format!(
+            "the log ends within a record: if this copy is incomplete, it lacks the writes after raft:{end}"
+        ));
     }
     is_unknown
 }
