@@ -88,6 +88,7 @@ mod soak_parts {
         mod undo;
         mod values;
     }
+    mod rescue;
     mod s3;
     mod swarm;
     mod timing {
