@@ -42,6 +42,13 @@ fn a_port_in_use_is_logged_at_once_and_ends_the_start_after_some_retries() {
 }
 
 #[test]
+fn only_an_unoptimized_build_says_so() {
+    let log = stop(Instance::new().start());
+    let is_debug_build = ringd_testkit::ringd_program().ends_with("debug/ringd");
+    assert_eq!(log.contains("this build is unoptimized"), is_debug_build, "{log}");
+}
+
+#[test]
 fn a_refused_addition_of_a_member_is_logged() {
     let instance = Instance::new();
     let server = instance.start();

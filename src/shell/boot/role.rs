@@ -37,7 +37,7 @@ impl DirectoryUse {
     }
 }
 
-/// Logs the version and the most important settings.
+/// Logs the build and the most important settings.
 ///
 /// # Errors
 /// The data directory can't be read.
@@ -53,6 +53,12 @@ pub fn log_start(config: &Config) -> Result<(), StartError> {
         url::join(&config.listen_client_urls),
         url::join(&config.listen_peer_urls)
     );
+
+    if env!("OPT_LEVEL") == "0" {
+        tracing::info!(
+            "this build is unoptimized and many times slower: for production and benchmarks, build ringd with --release"
+        );
+    }
     Ok(())
 }
 
