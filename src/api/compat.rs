@@ -20,6 +20,8 @@ pub mod route {
 }
 
 /// An endpoint. Endpoints without a variant are [`Route::NotFound`].
+///
+/// This type gets no new fields or variants. Its successor is `api::router::Route`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
     Keys(&'a [u8]),
@@ -53,6 +55,9 @@ pub enum Route<'a> {
     BadTarget,
 }
 
+/// The endpoint and the query of a request.
+///
+/// This type gets no new fields or variants. Its successor is `api::router::Routed`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Routed<'a> {
     pub route: Route<'a>,

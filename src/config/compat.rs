@@ -22,6 +22,8 @@ use crate::wire::http_request::Limits;
 macro_rules! released_config {
     ($($field:ident: $type:ty,)*) => {
         /// The settings of the server, after the checks that need neither disk nor network. Flags without a field are only in `settings`.
+        ///
+        /// This type gets no new fields or variants. Its successor is the private `config::server::Config`.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Config {
             $(pub $field: $type,)*

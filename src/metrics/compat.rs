@@ -9,6 +9,8 @@ use super::{Metrics, table};
 macro_rules! released_scrape {
     ($($field:ident: $type:ty,)*) => {
         /// Values from other modules, which are read for each request for `/metrics`.
+        ///
+        /// This type gets no new fields or variants. Its successor is the private `metrics::scrape::Scrape`.
         #[derive(Clone, Debug, Default, PartialEq)]
         pub struct Scrape {
             $(pub $field: $type,)*

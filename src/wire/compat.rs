@@ -8,6 +8,8 @@ use crate::core::disk::repair::ValueMessage;
 use crate::core::raft::message::PeerMessage;
 
 /// A frame up to format level 6.
+///
+/// This type gets no new fields or variants. Its successor is `wire::peer_frame::Frame`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerFrame {
     Messages(Vec<PeerMessage>),

@@ -66,6 +66,8 @@ const WRITE_OVERHEAD_BYTES: u64 = 256;
 const CLEAR_PERCENT: u64 = 95;
 
 /// Whether a client's write can be proposed.
+///
+/// This type gets no new fields or variants. Its successor is `node::admission::Obstacle`, which is hidden because it may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Yes,
@@ -76,6 +78,8 @@ pub enum Admission {
 }
 
 /// The reason why a client's write can't be proposed.
+///
+/// This type gets no new fields or variants. Its successor is `node::admission::Obstacle`, which is hidden because it may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteRejection {
     /// The disk has no space for the write in the log, or for a larger state in snapshots.

@@ -33,6 +33,8 @@ use crate::v3;
 use crate::{effects, input};
 
 /// What can happen to a node. An input only changes the state, and [`Node::poll`] returns the effects.
+///
+/// This type gets no new fields or variants. Its successor is `input::Input`, which is hidden because it may change.
 #[derive(Debug)]
 pub enum Input<'a> {
     Tick,
@@ -113,6 +115,8 @@ impl<'a> From<Input<'a>> for input::Input<'a> {
 }
 
 /// A change of the node's state for the operator's log, the metrics, and other parts of the process.
+///
+/// This type gets no new fields or variants. Its successor is `effects::Notice`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     BecameLeader { term: Term },
@@ -196,6 +200,8 @@ convert_notices! {
 
 /// The effects of a turn, as returned by [`Node::poll`]. The shell sends `messages`, writes `appends` to the log, and then responds to
 /// its clients.
+///
+/// This type gets no new fields or variants. Its successor is `effects::Effects`, which is hidden because it may change.
 #[derive(Default)]
 pub struct Effects {
     pub messages: Vec<PeerMessage>,

@@ -10,6 +10,9 @@ use crate::v2::auth::{V2AuthRejection, V2AuthResponse};
 use crate::v2::{Event, StoreError};
 use crate::v3;
 
+/// The result of a proposal.
+///
+/// This type gets no new fields or variants. Its successor is `outcome::ProposalOutcome`, which is hidden because it may change.
 pub enum ProposalOutcome {
     /// The result of a write to the v2 key space, which is the same on all members.
     V2(Result<Rc<Event>, StoreError>),
@@ -34,6 +37,8 @@ pub enum ProposalOutcome {
 }
 
 /// The reason why a proposal has no result.
+///
+/// This type gets no new fields or variants. Its successor is `outcome::ProposalFailure`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposalFailure {
     /// No quorum has confirmed the proposal in time. It may still be applied later.
@@ -48,6 +53,9 @@ pub enum ProposalFailure {
     NoSnapshot(&'static str),
 }
 
+/// The result of a proposal, and the client that waits for it.
+///
+/// This type gets no new fields or variants. Its successor is `outcome::ProposalResponse`, which is hidden because it may change.
 pub struct ProposalResponse {
     pub token: ClientToken,
     pub outcome: ProposalOutcome,

@@ -11,6 +11,8 @@ use crate::ids::{MemberId, UnixNanos};
 use crate::log::record::Entry;
 
 /// The decoded data of an entry.
+///
+/// This type gets no new fields or variants. Its successor is `payload::command::Meaning`, which is hidden because it may change.
 #[derive(Debug)]
 pub enum Meaning<'a> {
     Nothing,
@@ -32,6 +34,8 @@ impl<'a> Meaning<'a> {
 }
 
 /// The data of a log entry of kind normal.
+///
+/// This type gets no new fields or variants. Its successor is `payload::command::Proposal`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal<'a> {
     pub id: ProposalId,
@@ -70,6 +74,8 @@ impl<'a> From<Proposal<'a>> for command::Proposal<'a> {
 }
 
 /// A replicated change of the state, up to format level 6.
+///
+/// This type gets no new fields or variants. Its successor is `payload::command::Command`, which is hidden because it may change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command<'a> {
     #[serde(borrow)]
@@ -143,6 +149,8 @@ impl<'a> From<Command<'a>> for command::Command<'a> {
 }
 
 /// The first byte of a snapshot item's key, up to format level 6.
+///
+/// This type gets no new fields or variants. Its successor is `payload::item_class::ItemClass`, which is hidden because it may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ItemClass {
