@@ -52,6 +52,7 @@ pub mod grpc {
 
 pub mod limits {
     pub mod common;
+    pub mod counting;
 
     mod bodies;
     mod browsers;

@@ -90,6 +90,12 @@ pub mod grpc {
     mod proxy_pool;
 }
 
+pub mod limits {
+    pub mod counting;
+
+    mod counted_connections;
+}
+
 pub mod manual {
     pub mod pages;
 
