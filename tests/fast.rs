@@ -140,6 +140,7 @@ pub mod tools {
     mod decoded_history;
     mod erase_history;
     mod errors;
+    mod examples;
     mod fleet;
     mod history_retention;
     mod key_history;

@@ -5,6 +5,14 @@
 //!
 //! Each folder is one subject. Hidden modules are for the crates of this workspace, and may move. Other programs use the
 //! documented paths.
+//!
+//! # Example
+//!
+//! With the data directory of a member, try `cargo run --example writers default.etcd`.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/writers.rs")]
+//! ```
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("ringd needs a 64-bit system, because it passes file offsets in registers and maps files into memory");

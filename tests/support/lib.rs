@@ -45,7 +45,9 @@ pub use links::{LinkFault, Links};
 pub use loop_disk::{Frozen, LoopDisk};
 pub use output::{metric, snapshot_indexes, snapshots_beyond, without_ring_advice};
 pub use ports::free_port;
-pub use programs::{build_program, etcd_program, find_in_path, installed_path, program_in_path, ringd_program};
+pub use programs::{
+    build_example, build_program, etcd_program, find_in_path, installed_path, program_in_path, ringd_program,
+};
 pub use scratch::{scratch, scratch_on_disk};
 pub use server::{Server, without_settings};
 pub use terminal::Terminal;

@@ -62,8 +62,7 @@ pub fn build_program(package: &str) -> PathBuf {
 
     let target_dir = dir.parent().expect("cargo's layout: TARGET_DIR/PROFILE/ringd");
     let mut cargo = Command::new(env!("CARGO"));
-    // `--workspace` and `--examples` (there are none) select the features that dependencies have in tests, so that they aren't
-    // rebuilt.
+    // `--workspace` and `--examples` select the features that dependencies have in tests, so that they aren't rebuilt.
     cargo.args(["build", "--quiet", "--workspace", "--examples", "--bin", package, "--target-dir"]).arg(target_dir);
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
     if let Some(profile) = dir.file_name().filter(|profile| *profile != "debug") {
@@ -74,4 +73,9 @@ pub fn build_program(package: &str) -> PathBuf {
     assert!(built.success(), "building {package} failed: {built}");
     built_packages.push(package.to_owned());
     dir.join(package)
+}
+
+/// Builds the examples of the libraries like [`build_program`], and returns the path of one.
+pub fn build_example(name: &str) -> PathBuf {
+    build_program("ringctl").with_file_name("examples").join(name)
 }

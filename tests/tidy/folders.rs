@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use super::{is_test, lex, paths, root, rust_files, without_tests};
+use super::{is_example, is_test, lex, paths, root, rust_files, without_tests};
 
 /// The root of each crate, and the paths by which other crates name it.
 const CRATES: [(&str, &[&str]); 2] =
@@ -61,7 +61,9 @@ fn former(paths: &[(usize, String)]) -> Vec<(usize, String)> {
 #[test]
 fn folders_use_only_what_they_may() {
     let (mut wrong, mut count) = (Vec::new(), 0);
-    for file in rust_files().iter().filter(|file| !file.contains("compat") && !file.ends_with("old_interface.rs")) {
+    let has_released_paths =
+        |file: &str| file.contains("compat") || file.ends_with("old_interface.rs") || is_example(file);
+    for file in rust_files().iter().filter(|file| !has_released_paths(file)) {
         let paths = paths_in(&fs::read_to_string(root().join(file)).unwrap());
         let mut found = former(&paths);
         let place = CRATES.iter().find_map(|(source, _)| Some((source, file.strip_prefix(source)?.split_once('/')?.0)));

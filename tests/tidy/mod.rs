@@ -415,7 +415,8 @@ fn violations(file: &str, text: &str) -> Vec<String> {
 
 /// The lines in which the code of a program prints without `ringd_input::terminal`.
 fn direct_prints(file: &str, tokens: &[(usize, Token)]) -> Vec<usize> {
-    let is_program = ["src/", "storage/src/", "tools/"].iter().any(|prefix| file.starts_with(prefix));
+    let is_program =
+        ["src/", "storage/src/", "tools/"].iter().any(|prefix| file.starts_with(prefix)) && !is_example(file);
     if !is_program || is_test(file) || file.ends_with("/build.rs") || file == "src/common/input/src/terminal.rs" {
         return Vec::new();
     }
@@ -434,6 +435,11 @@ fn direct_prints(file: &str, tokens: &[(usize, Token)]) -> Vec<usize> {
 /// Whether a file contains only tests.
 fn is_test(file: &str) -> bool {
     file.ends_with("tests.rs") || file.contains("/tests/") || file.contains("_tests/")
+}
+
+/// An example stands for a program of a user, so it has only the documented paths of its library.
+fn is_example(file: &str) -> bool {
+    file.contains("/examples/")
 }
 
 /// Removes `#[cfg(test)]` modules.

@@ -38,6 +38,7 @@ const REDIRECTS_MAX: usize = 10;
 /// etcd's error code for a watch whose index is no longer in the history.
 const INDEX_CLEARED: u32 = 401;
 
+/// The settings of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Time limit for connecting to one address, for each step of a TLS handshake, and for each system call that sends
@@ -74,18 +75,24 @@ pub struct Condition {
     pub exists: Option<bool>,
 }
 
+/// The options of [`Client::set`].
 #[derive(Clone, Debug, Default)]
 pub struct SetOptions {
     pub condition: Condition,
     /// In seconds.
     pub ttl: Option<u64>,
+    /// Whether the key is a directory, which has no value.
     pub dir: bool,
 }
 
+/// The options of [`Client::get`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GetOptions {
+    /// Whether a list includes the content of subdirectories.
     pub recursive: bool,
+    /// Whether a list is sorted by key.
     pub sorted: bool,
+    /// Whether the read sees all acknowledged writes. Otherwise a member that lags returns an older state.
     pub quorum: bool,
 }
 
@@ -128,6 +135,7 @@ impl ApiCall<'_> {
 /// [`Client::health`].
 pub type Trace = Box<dyn FnMut(&str) + Send>;
 
+/// A client for one cluster. The [documentation of the crate](crate) has an example.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     roster: Roster<Endpoint>,
@@ -257,6 +265,10 @@ impl Client {
         Ok(())
     }
 
+    /// Reads a key, or lists a directory.
+    ///
+    /// # Errors
+    /// [`ClientError::Api`] with code 100 if the key doesn't exist.
     pub fn get(&mut self, key: impl AsRef<[u8]>, options: GetOptions) -> Result<Response, ClientError> {
         let GetOptions { recursive, sorted, quorum } = options;
         let query = [("quorum", quorum), ("recursive", recursive), ("sorted", sorted)];
@@ -265,6 +277,10 @@ impl Client {
     }
 
     /// Writes `value`, or creates or updates a directory.
+    ///
+    /// # Errors
+    /// [`ClientError::Api`] if the condition fails: with code 100 if the key doesn't exist, 105 if it exists, and 101 if it has
+    /// another value or index. After a timeout or a lost connection, the write may have been applied.
     pub fn set(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -300,6 +316,12 @@ impl Client {
         self.keys("POST", key.as_ref(), &[], Some(form(value.as_ref(), &options)), false)
     }
 
+    /// Deletes a key if `condition` holds. With `dir`, the key may be an empty directory. With `recursive`, it may be any directory,
+    /// whose content is deleted, too.
+    ///
+    /// # Errors
+    /// [`ClientError::Api`] with code 100 if the key doesn't exist, and 101 if the condition fails. After a timeout or a lost
+    /// connection, the key may have been deleted.
     pub fn delete(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -5,6 +5,16 @@
 //!   deadline.
 //! - Invalid answers become errors. They never cause a panic.
 //! - A write that may have reached a server isn't sent to a second one, unless it only renews a lock.
+//!
+//! For the v3 API, use a client library of etcd.
+//!
+//! # Example
+//!
+//! With a running member, try `cargo run --example counter http://127.0.0.1:2379`.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/counter.rs")]
+//! ```
 
 mod auth;
 mod client;
