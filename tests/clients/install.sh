@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # install.sh NAME...
 #
-# Installs client libraries, Patroni, Kubernetes, Helm, mdBook, rclone, etcd 3.5, cross compilers, qemu and guests for the tests into
-# tmp/clients of cargo's target directory, in the versions of requirements*.txt and package-lock.json. A library is only installed
-# again if its file of versions has changed.
+# Installs client libraries, Patroni, Kubernetes, Helm, mdBook, actionlint, rclone, etcd 3.5, cross compilers, qemu and guests for the
+# tests into tmp/clients of cargo's target directory, in the versions of requirements*.txt and package-lock.json. A library is only
+# installed again if its file of versions has changed.
 # npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -48,6 +48,8 @@ conda() {
 rclone() { conda "$1" requirements-rclone.txt; }
 
 book() { conda "$1" requirements-book.txt; }
+
+actionlint() { conda "$1" requirements-actionlint.txt; }
 
 helm() { conda "$1" requirements-helm.txt; }
 
@@ -132,7 +134,7 @@ for name in "${@:?name what to install, such as python_etcd}"; do
         python_etcd) client "$name" requirements.txt ;;
         python_etcd3) client "$name" requirements-etcd3.txt ;;
         node_etcd) client "$name" package-lock.json ;;
-        patroni | kubernetes | rclone | etcd-3.5 | book | helm | kubelet | glibc | zig | rust | qemu | debian-*)
+        patroni | kubernetes | rclone | etcd-3.5 | book | actionlint | helm | kubelet | glibc | zig | rust | qemu | debian-*)
             client "$name" "requirements-$name.txt"
             ;;
         *) echo "there is no $name to install" >&2 && exit 64 ;;
