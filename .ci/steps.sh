@@ -14,8 +14,10 @@ step() {
 }
 
 # The testkit ends a hung test that has a server. This limit ends the others, whose names Cargo has printed by then.
+with_time_limit=(timeout --foreground --verbose 40m)
+
 cargo_test() {
-    timeout --foreground --verbose 40m cargo test --locked "$@"
+    "${with_time_limit[@]}" cargo test --locked "$@"
 }
 
 # two_at_a_time PROGRAM [FILTER]...: runs tests with faults. More of them at once would cause elections that no test expects.
