@@ -6,16 +6,36 @@
 //! SCREENSHOTS=tools/manual/src/console cargo test --test system screenshots
 //! ```
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::cluster::{Cluster, ClusterNode};
 use ringd_testkit::recording::Recording;
-use ringd_testkit::{Client, Instance};
+use ringd_testkit::{Client, Instance, StopOnDrop};
 use serde_json::json;
 
 use super::browser::Browser;
-use super::common::{NARROW, VIEWS, call, console_url, fill, log_in, put, save_picture, select, start_cluster};
+use super::common::{NARROW, VIEWS, call, console_url, fill, log_in, put, save_picture, select};
 
 const CONFIG: &[u8] = br#"{"replicas":3,"image":"shop:1.4.2","limits":{"cpu":"500m","memory":"256Mi"}}"#;
+
+/// With auth in only one of two APIs, each page would have a warning.
+fn start_cluster_without_v2() -> Cluster {
+    let mut cluster = Cluster::new(3, &[]);
+    for (node, name) in cluster.nodes.iter_mut().zip(["berlin", "paris", "rome"]) {
+        name.clone_into(&mut node.name);
+        node.flags.push("--enable-v2=false".to_owned());
+    }
+
+    let members = cluster.all();
+    let initial = cluster.initial(&members);
+    members.iter().for_each(|&member| cluster.spawn(member, &initial, &[]));
+    members.iter().for_each(|&member| cluster.nodes[member].wait_until_served(cluster.server(member)));
+    cluster
+}
 
 /// Logs a user in, and writes keys with this login. An empty value deletes the key.
 fn write_as(client: &mut Client, user: &str, pairs: &[(&str, &str)]) {
@@ -47,7 +67,6 @@ fn prepare(member: &Instance) {
     Recording::load().play(&member.grpc(), "changed");
     for number in 1..=3 {
         put(client, &format!("/services/web/{number}"), format!("10.0.0.{number}:8080").as_bytes());
-        client.request("PUT", &format!("/v2/keys/locks/{number}"), "value=free");
     }
     for user in ["root", "alice", "deploy"] {
         call(client, "auth/user/add", &json!({"name": user, "password": user}));
@@ -66,20 +85,48 @@ fn prepare(member: &Instance) {
     write_as(client, "deploy", &[("/config/shop.json", std::str::from_utf8(CONFIG).expect("JSON"))]);
 }
 
+/// Saves the overview while each member has a client that writes.
+fn save_busy_overview(browser: &mut Browser, members: &[ClusterNode]) {
+    // The page reads the metrics every five seconds, so only the picture for the manual waits for longer lines.
+    let points = if std::env::var_os("SCREENSHOTS").is_some() { 12 } else { 2 };
+    let is_done = AtomicBool::new(false);
+
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_done);
+        for member in members {
+            let (mut client, is_done) = (member.connect(), &is_done);
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    write_as(&mut client, "deploy", &[("/sessions/1", "active"); 10]);
+                    thread::sleep(Duration::from_millis(100));
+                }
+            });
+        }
+
+        browser.resize(1000, false);
+        browser.open(&format!("{}#/overview", console_url(&members[0])));
+        browser.wait_for(&format!(
+            "[...document.querySelectorAll('polyline')].filter(line => line.points.length >= {points}).length === 4"
+        ));
+        browser.wait_for("!/Loading|Measuring/.test(document.querySelector('main').innerText)");
+        save_picture(browser, "overview");
+    });
+}
+
 #[test]
 fn screenshots_are_small() {
     let mut browser = Browser::start();
-    let cluster = start_cluster(["berlin", "paris", "rome"]);
+    let cluster = start_cluster_without_v2();
     let members = &cluster.nodes;
     prepare(&members[0]);
     let url = console_url(&members[0]);
     browser.resize(1280, false);
     browser.open(&url);
     log_in(&mut browser, "root");
-    let mut pictures = vec![
-        ("overview".to_owned(), "overview".to_owned(), 1000, false),
-        ("keys".to_owned(), "keys?api=3&path=/config/&key=/config/shop.json".to_owned(), 1000, false),
-    ];
+    save_busy_overview(&mut browser, members);
+
+    let mut pictures =
+        vec![("keys".to_owned(), "keys?api=3&path=/config/&key=/config/shop.json".to_owned(), 1000, false)];
     if std::env::var_os("SCREENSHOTS").is_some() {
         for (width, is_dark) in [(1280, false), (1280, true), (NARROW, false), (NARROW, true)] {
             let theme = if is_dark { "dark" } else { "light" };
