@@ -98,7 +98,7 @@ def warns_once_of_each_fallback(guest):
 
 def main(release, system):
     files = [only(release, "ringd_*_amd64.deb"), Path(__file__).with_name("systemd.sh")]
-    files += [ROOT / "tools/manual/src" / page for page in ["service.md", "tls.md"]]
+    files += [ROOT / "tools/manual/src" / page for page in ["secure-cluster.md", "service.md", "tls.md"]]
     with tempfile.TemporaryDirectory() as scratch, Guest(system, Path(scratch), files) as guest:
         # Debian 12 starts etcd on the same ports.
         guest.attempt("systemctl disable --now etcd containerd")

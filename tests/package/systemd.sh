@@ -182,7 +182,8 @@ ok "--check-config as ExecStartPre"
 # The first block of "Secure a member" in the manual creates certificates.
 mkdir /etc/ringd/tls
 secure=$(sed -n '/^## Secure a member/,/^## /p' tls.md | sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/d;p}')
-(cd /etc/ringd/tls && sh -ec "$secure" 2>/dev/null)
+script=$(sed -n '/^cat > ringd-ca/,/^chmod/p' secure-cluster.md)
+(cd /etc/ringd/tls && sh -ec "$script" && sh -ec "$secure" 2>/dev/null)
 chown -R ringd: /etc/ringd/tls
 setting ETCD_LISTEN_CLIENT_URLS https://127.0.0.1:2379
 setting ETCD_ADVERTISE_CLIENT_URLS https://127.0.0.1:2379

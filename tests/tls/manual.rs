@@ -40,6 +40,8 @@ fn the_commands_of_the_manual_secure_a_member() {
     let blocks = command_blocks("Secure a member");
     let [create_certificates, start_server, use_client, revoke] = &blocks[..] else { panic!("4 blocks: {blocks:?}") };
     let with_ports = |commands: &str| commands.replace("2379", &client_port).replace("2380", &peer_port);
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/manual/src/secure-cluster.md");
+    run(&format!("sed -n '/^cat > ringd-ca/,/^chmod/p' '{page}' | sh -eu"), dir);
     run(create_certificates, dir);
     let server = Server::spawn(shell(&format!("exec {}", with_ports(start_server)), dir));
     server.wait_for_log("ready to serve client requests");
