@@ -277,7 +277,7 @@ pub const FLAGS: &[Flag] = &[
     flag("discovery-cacert", Exact, "", Clustering, Effective, "CA certificates for --discovery-endpoints, in PEM format. The default is the CA certificates of the system."),
     flag("discovery-user", Text, "", Clustering, Effective, "User of --discovery-endpoints, as NAME or NAME:PASSWORD."),
     flag("discovery-password", Exact, "", Clustering, Effective, "Password of --discovery-user."),
-    flag("strict-reconfig-check", Bool, "true", Clustering, Effective, "Reject membership changes that could cost the quorum. A member can only be added while all others are connected."),
+    flag("strict-reconfig-check", Bool, "true", Clustering, Effective, "Reject a change of members unless the voters that have been connected for five seconds are a quorum afterwards. So a member can be added while one of five is down, but not while one of three is down. A cluster of one can always grow."),
     flag("pre-vote", Bool, "false", Clustering, NoEffect("pre-vote is always on"), "Ask the other members before an election, so that a member that was disconnected doesn't replace a healthy leader."),
     flag("max-learners", Uint, "1", Clustering, Effective, "Maximum number of learners that wait for `member promote`. The member that receives `member add --learner` applies its own limit, so use the same one on all members."),
     flag("auto-compaction-retention", Text, "0", Clustering, Effective, "History of the v3 API to keep: a number of hours, a duration such as 30m, or a number of revisions (see --auto-compaction-mode). 0 keeps the whole history until a client compacts it."),
