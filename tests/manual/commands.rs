@@ -24,15 +24,15 @@ use rustix::process::Signal;
 use super::pages::{HOSTS, PageStep, ROOT, pages, parse_page};
 use crate::tools::common::{ProcessGroup, read};
 
-/// Functions in place of two programs. `cargo build` only links the programs that it names, which are built already, and other
+/// Functions in place of two programs. `cargo run` and `cargo build --release` use the programs that are built already, and other
 /// commands of cargo fail. For `curl`, the error status of a response is an error.
 const FUNCTIONS: &str = r#"
 cargo() {
-    [ "$1 $2" = 'build --release' ] || return 1
-    mkdir -p target/release
-    for name in $([ $# = 2 ] && ls .built || echo "$*" | sed 's/^build --release//; s/ --bin / /g'); do
-        ln -sf "$(readlink -e ".built/$name")" "target/release/$name"
-    done
+    case $* in
+        run) .built/ringd ;;
+        'build --release') mkdir -p target && ln -sfn ../.built target/release ;;
+        *) return 1 ;;
+    esac
 }
 curl() { command curl --fail --silent --show-error --max-time 60 "$@"; }
 "#;
@@ -277,7 +277,7 @@ macro_rules! tests_of_pages {
 }
 
 tests_of_pages! {
-    archive backups benchmarks checklist clusters compaction configuration etcd_files etcd fleets history_reference history kubernetes
-    learners migrate monitoring operating programs proxies quorum recipes rescue restore ringbench secure_cluster tls troubleshooting undo
-    upgrade
+    applications archive backups benchmarks certificates checklist clusters compaction configuration etcd_files etcd fleets
+    history_reference history kubernetes learners migrate monitoring operating programs proxies quorum recipes rescue restore ringbench
+    secure_cluster tls troubleshooting undo upgrade
 }

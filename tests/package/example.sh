@@ -9,13 +9,8 @@ fail() {
 }
 
 [ $# -gt 0 ] || fail "usage: example.sh COMMAND_THAT_RUNS_RINGCTL..."
-first_line='export ETCDCTL_API=3'
-example=$(awk -v first="$first_line" '
-    previous == "```sh" && $0 == first { inside = 1 }
-    inside && $0 == "```" { exit }
-    inside { print }
-    { previous = $0 }' "$(dirname "$0")/../../README.md")
-[ -n "$example" ] || fail "no sh block starts with '$first_line'"
+example=$(grep -E '^(curl|ringctl) ' "$(dirname "$0")/../../README.md") || fail "no line calls curl or ringctl"
+export ETCDCTL_API=3
 
 # The time limits are for a busy machine.
 clients="ringctl() { command ${*@Q} --dial-timeout 60s --command-timeout 120s \"\$@\"; }
@@ -23,4 +18,4 @@ curl() { command curl --silent --show-error --noproxy '*' --max-time 120 \"\$@\"
 output=$(bash -ec "$clients; $example" </dev/null) || fail "a command ended with $? after this output: $output"
 
 node='"node":{"key":"/message","value":"hello",'
-[[ $output == $'OK\nmessage\nhello\n{"action":"set",'"$node"*'{"action":"get",'"$node"* ]] || fail "unexpected output: $output"
+[[ $output == '{"action":"set",'"$node"*'{"action":"get",'"$node"*$'\nOK\nmessage\nhello' ]] || fail "unexpected output: $output"
