@@ -87,7 +87,7 @@ def runs_as_static_pod(kubeadm, ringd, scratch, example, patch):
         code, output = run(kubeadm, "init", "phase", *phase, "--config=/kubeadm.yaml", f"--rootfs={root}")
         assert code == 0, output
     manifest = (root / "etc/kubernetes/manifests/etcd.yaml").read_text()
-    assert "image: registry.example/etcd:0.5.0\n" in manifest and "runAsUser: 0\n" in manifest, manifest
+    assert "image: registry.example/etcd:0.6.0\n" in manifest and "runAsUser: 0\n" in manifest, manifest
     flags = [flag.replace("=/", f"={root}/") for flag in re.findall(r"^ +- (--.+)$", manifest, re.MULTILINE)]
     paths = set(re.findall(r"^ +path: (/\w+z)$", manifest, re.MULTILINE))
     assert len(flags) > 10 and paths, manifest

@@ -79,7 +79,7 @@ spec:
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: "ringd"}}}
       containers:
         - name: ringd
-          image: ringd:0.5.0
+          image: ringd:0.6.0
           args:
             - ringd
             - --name=$(POD)

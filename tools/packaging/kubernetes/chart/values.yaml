@@ -1,5 +1,5 @@
 # The image that tools/packaging/container/build.sh builds.
-image: ringd:0.5.0
+image: ringd:0.6.0
 # Number of members: 1, 3 or 5 at the first start. The manual says how to add members later.
 replicas: 3
 # Size and class of each member's volume. The default class of the cluster is used if storageClass is empty.
