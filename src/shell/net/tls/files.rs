@@ -498,7 +498,8 @@ fn has_expired(cert: &Path) -> bool {
 
 /// Writes a self-signed certificate for `hosts`. Only the current user can read the key.
 fn make_certificate(dir: &Path, hosts: Vec<String>, years: Option<u64>) -> Result<(), String> {
-    let key = rcgen::KeyPair::generate().map_err(|error| error.to_string())?;
+    // With rcgen's default of P-384, the signatures of a handshake would take several times as long.
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
     let mut params = rcgen::CertificateParams::new(hosts).map_err(|error| error.to_string())?;
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "ringd");
     if let Some(years) = years {
@@ -540,6 +541,15 @@ mod tests {
         assert_eq!(stamp(&settings), before);
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o640)).unwrap();
         assert_ne!(stamp(&settings), before);
+    }
+
+    #[test]
+    fn generated_keys_use_p256() {
+        let dir = tempfile::tempdir().unwrap();
+        make_certificate(dir.path(), vec!["localhost".to_owned()], None).unwrap();
+
+        let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(dir.path().join("key.pem")).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]
