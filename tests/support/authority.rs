@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
-    date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, RevokedCertParams,
+    SerialNumber, date_time_ymd,
 };
 
 pub struct TestAuthority(CertifiedIssuer<'static, KeyPair>);
@@ -26,13 +26,18 @@ impl Default for CertificateOptions<'_> {
     }
 }
 
+/// With rcgen's default of P-384, which few clusters have, the signatures of a handshake would take several times as long.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key")
+}
+
 impl TestAuthority {
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::<String>::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA"))
+        Self(CertifiedIssuer::self_signed(params, new_key()).expect("a CA"))
     }
 
     /// Writes the certificate of the authority.
@@ -42,7 +47,7 @@ impl TestAuthority {
 
     /// Writes a certificate and its key to `STEM.crt` and `STEM.key`.
     pub fn issue(&self, stem: &Path, options: &CertificateOptions<'_>) {
-        let key = KeyPair::generate().expect("a key");
+        let key = new_key();
         let hosts: Vec<String> = options.hosts.iter().map(|&host| host.to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");
         params.distinguished_name.push(DnType::CommonName, options.cn);
