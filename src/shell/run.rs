@@ -279,7 +279,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     let replaces_earlier = config.restore_from.as_ref().is_some_and(|source| source.is_dir()) || node.has_rejoined();
     let origin = LogOrigin { replaces_earlier, has_joined };
-    let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity, origin);
+    let open_archive = |target| Archive::new(directory.wal(), directory.snap(), target, identity, origin);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
     let wal_dir = directory.wal().clone();
     let history =

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, wait_until};
 
-use super::rejoin::{has, put};
+use super::mounts::{DISPLACED, mount, unmount};
+use super::rejoin::{VOTES_AGAIN, has, put};
 use crate::tools::archiving::files;
 
 const EXISTING: &str = "--initial-cluster-state=existing";
@@ -69,6 +70,23 @@ fn a_member_that_was_removed_and_added_again_continues_to_archive() {
         start(&mut cluster, 2);
         assert_archive_is_replaced(cluster, &archive);
     }
+}
+
+#[test]
+fn a_member_below_a_late_volume_archives_its_own_log() {
+    let (mut cluster, archive) = archiving(&[]);
+    let data_dir = cluster.nodes[2].data_dir.clone();
+    cluster.stop(2);
+    unmount(&data_dir);
+    start(&mut cluster, 2);
+    cluster.wait_for_log(2, VOTES_AGAIN);
+    wait_until_archived(&cluster, 2);
+
+    // The quorum needs the member, so it stays while its path leads to the earlier log.
+    cluster.stop(1);
+    mount(&cluster, 2, &data_dir);
+    wait_until("the alert", || cluster.metric(2, DISPLACED) == 1.0);
+    assert_archive_is_replaced(cluster, &archive);
 }
 
 #[test]

@@ -9,13 +9,13 @@ use ringd_testkit::wait_until;
 use super::common::{SIGCONT, SIGSTOP};
 use super::rejoin::{VOTES_AGAIN, has, put, start, three, with_key};
 
-const DISPLACED: &str = "ringd_directory_displaced";
+pub const DISPLACED: &str = "ringd_directory_displaced";
 
-fn unmount(directory: &Path) {
+pub fn unmount(directory: &Path) {
     fs::rename(directory, directory.with_extension("volume")).expect("a rename");
 }
 
-fn mount(cluster: &Cluster, member: usize, directory: &Path) {
+pub fn mount(cluster: &Cluster, member: usize, directory: &Path) {
     let covered = directory.with_extension("covered");
     drop(fs::remove_dir_all(&covered));
 

@@ -18,6 +18,7 @@ use futures_lite::future::{or, zip};
 use glommio::timer::Timer;
 use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, OtherLog};
 use ringd_storage::ids::{MemberId, SegmentSeq, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
 use time::OffsetDateTime;
 
@@ -183,9 +184,15 @@ impl Archive {
     ///
     /// # Errors
     /// The member's own directories can't be used, or the threads can't be created.
-    pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity, origin: LogOrigin) -> io::Result<Arc<Self>> {
+    pub fn new(
+        wal: &FsMedium,
+        snap: &FsMedium,
+        target: &Path,
+        identity: Identity,
+        origin: LogOrigin,
+    ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            writer: ArchiveWriter::new(wal, snap, target, identity),
+            writer: ArchiveWriter::of_member(wal, snap, target, identity),
             identity,
             log_worker: WorkerThread::start("archive-log")?,
             snapshot_worker: WorkerThread::start("archive")?,
@@ -195,7 +202,7 @@ impl Archive {
             complete_at: Mutex::new(clock::monotonic()),
             restores_until: Mutex::default(),
             outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
-            waiting: Mutex::new(ArchiveQueue::open(wal, snap, u64::MAX)?),
+            waiting: Mutex::new(ArchiveQueue::of_member(wal, snap)?),
             pending: AtomicU64::new(0),
             has_room: Mutex::new([true; 2]),
             hold_error: Mutex::default(),
@@ -386,7 +393,9 @@ mod tests {
         let [wal, snap, target] = ["wal", "snap", "archive"].map(|name| scratch.path().join(name));
         [&wal, &snap].into_iter().for_each(|directory| fs::create_dir(directory).expect("a directory"));
         let identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(1) };
-        let archive = Archive::new(&wal, &snap, &target, identity, LogOrigin::default()).expect("an empty queue");
+        let [open_wal, open_snap] = [&wal, &snap].map(|directory| FsMedium::open(directory).expect("a directory"));
+        let archive =
+            Archive::new(&open_wal, &open_snap, &target, identity, LogOrigin::default()).expect("an empty queue");
         for number in [1, 2] {
             File::create(wal.join(segment_name(SegmentSeq::new(number), RaftIndex::new(number)))).expect("a segment");
         }

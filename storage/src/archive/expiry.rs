@@ -31,7 +31,7 @@ pub(super) fn expire(wal: &FsMedium, snap: &FsMedium, since: UnixNanos) -> io::R
         }
         // If this snapshot is damaged, the older files may be the only way to its state.
         if snapshot::verify_state(snap, &name).is_ok() {
-            segments.iter().try_for_each(|name| super::remove(&wal.path().join(name)))?;
+            segments.iter().try_for_each(|name| super::remove(wal, name))?;
             return snapshots.iter().try_for_each(|name| snap.remove(name));
         }
     }

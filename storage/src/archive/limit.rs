@@ -1,10 +1,8 @@
 //! A fixed limit for the files that wait for an archive, for programs that use this crate. A member has a plan for its whole disk.
 
-use std::os::unix::fs::MetadataExt;
-use std::{fs, io};
+use std::io;
 
 use super::{ArchiveQueue, Backlog, SourceDir, remove};
-use crate::io::fs::FsMedium;
 use crate::io::medium::Medium as _;
 
 impl ArchiveQueue {
@@ -20,24 +18,22 @@ impl ArchiveQueue {
 /// Removes the oldest files that the member no longer has, until the rest takes no more than `bytes_max` and no more than the
 /// disk has free. Returns the number of files that are left.
 fn limit(dir: &SourceDir, bytes_max: u64, given_up: &mut Vec<String>) -> io::Result<u64> {
-    let names = dir.names(&dir.held)?;
+    let held = dir.held()?;
+    let names = dir.names(&held)?;
     // A file that the member has as well takes no additional space.
-    let additional_bytes = |name: &String| {
-        fs::metadata(dir.held.join(name)).map_or(0, |file| if file.nlink() == 1 { file.len() } else { 0 })
-    };
-    let sizes: Vec<u64> = names.iter().map(additional_bytes).collect();
+    let sizes: Vec<u64> = names.iter().map(|name| held.unshared_bytes(name)).collect();
     let (mut bytes, mut left) = (sizes.iter().sum::<u64>(), names.len() as u64);
     if bytes == 0 {
         return Ok(left);
     }
 
-    let mut free = FsMedium::open(&dir.held)?.free_bytes()?;
+    let mut free = held.free_bytes()?;
     for (name, size) in names.into_iter().zip(sizes) {
         if bytes <= bytes_max.min(free) {
             break;
         }
         if size > 0 {
-            remove(&dir.held.join(&name))?;
+            remove(&held, &name)?;
             (bytes, free, left) = (bytes - size, free + size, left - 1);
             given_up.push(name);
         }

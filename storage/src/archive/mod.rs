@@ -15,18 +15,19 @@
 mod expiry;
 mod limit;
 pub(crate) mod pieces;
+mod source;
 mod writer;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use crate::dir::ownership::{create_file, create_subdirectory};
+use self::source::SourceDir;
+use crate::dir::ownership::create_subdirectory;
 use crate::ids::SegmentSeq;
 use crate::io::fs::{FsFile, FsMedium};
-use crate::io::medium::StoredFile as _;
+use crate::io::medium::{Access, Medium as _, StoredFile as _};
 use crate::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
 use crate::snapshot::{self, LayerReader, parse_snapshot_name};
 
@@ -43,38 +44,6 @@ pub const ID_NAME: &str = "archive-id";
 /// Begins the name of the subdirectory to which an archive moves when a later log needs its place. Later names sort last.
 #[doc(hidden)]
 pub const SET_ASIDE_PREFIX: &str = "before-";
-
-/// The WAL or the snapshot directory of a member.
-#[derive(Clone, Debug)]
-struct SourceDir {
-    own: PathBuf,
-    held: PathBuf,
-    has_segments: bool,
-}
-
-impl SourceDir {
-    fn new(own: &Path, has_segments: bool) -> Self {
-        Self { own: own.to_owned(), held: own.join(HELD_NAME), has_segments }
-    }
-
-    /// The names of the finished files in `directory`, the oldest first.
-    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
-        let is_wanted = |name: &str| {
-            if self.has_segments { parse_segment_name(name).is_some() } else { parse_snapshot_name(name).is_some() }
-        };
-        let mut names = Vec::new();
-        for entry in fs::read_dir(directory)? {
-            names.extend(entry?.file_name().into_string().ok().filter(|name| is_wanted(name)));
-        }
-        names.sort();
-        Ok(names)
-    }
-}
-
-fn source_dirs(wal: &Path, snap: &Path) -> [SourceDir; 2] {
-    // Segments are archived first, so that the archive has the log that belongs to a snapshot.
-    [SourceDir::new(wal, true), SourceDir::new(snap, false)]
-}
 
 /// Gives each finished file a second name, so that the file still exists when the member removes its own name.
 #[derive(Debug)]
@@ -101,8 +70,20 @@ pub struct Backlog {
 impl ArchiveQueue {
     /// `bytes_max` is the limit of [`Self::scan`], usually [`WAITING_BYTES_MAX`].
     pub fn open(wal: &Path, snap: &Path, bytes_max: u64) -> io::Result<Self> {
-        let dirs = source_dirs(wal, snap);
-        dirs.iter().try_for_each(|dir| create_subdirectory(&dir.held))?;
+        [wal, snap].into_iter().try_for_each(create_subdirectory)?;
+        Self::of_dirs(SourceDir::at_paths(wal, snap), bytes_max)
+    }
+
+    /// The queue of a running member, in the directories that the member has open. [`Self::scan`] has no limit.
+    #[doc(hidden)]
+    pub fn of_member(wal: &FsMedium, snap: &FsMedium) -> io::Result<Self> {
+        Self::of_dirs(SourceDir::of_member(wal, snap), u64::MAX)
+    }
+
+    fn of_dirs(dirs: [SourceDir; 2], bytes_max: u64) -> io::Result<Self> {
+        for dir in dirs.iter().filter(|dir| dir.held().is_err()) {
+            dir.own()?.subdirectory(HELD_NAME)?;
+        }
         Ok(Self { dirs, known: BTreeSet::new(), given_up: Vec::new(), bytes_max })
     }
 
@@ -115,21 +96,22 @@ impl ArchiveQueue {
     /// error, the next call continues. Returns the number of files that wait.
     #[doc(hidden)]
     pub fn hold(&mut self) -> io::Result<u64> {
-        self.hold_with(|dir, _| Ok(dir.names(&dir.held)?.len() as u64))
+        self.hold_with(|dir, _| Ok(dir.names(&dir.held()?)?.len() as u64))
     }
 
     /// `count` returns the number of files that wait in a directory. It may give up some, and adds their names to its argument.
     fn hold_with(&mut self, count: impl Fn(&SourceDir, &mut Vec<String>) -> io::Result<u64>) -> io::Result<u64> {
         let (mut files, mut present) = (0, BTreeSet::new());
         for dir in &self.dirs {
-            let mut names = dir.names(&dir.own)?;
+            let (own, held) = (dir.own()?, dir.held()?);
+            let mut names = dir.names(&own)?;
             if dir.has_segments {
                 // The newest segment is still written to.
                 names.pop();
             }
             for name in names {
                 if !self.known.contains(&name) {
-                    link_or_copy(&dir.own.join(&name), &dir.held, &name)?;
+                    link_or_copy(&own, &held, &name)?;
                 }
                 present.insert(name);
             }
@@ -140,8 +122,8 @@ impl ArchiveQueue {
     }
 }
 
-fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
+fn remove(directory: &FsMedium, name: &str) -> io::Result<()> {
+    match directory.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -167,7 +149,11 @@ impl ArchiveCopier {
     /// `target` is created when the first file is archived.
     #[must_use]
     pub fn new(wal: &Path, snap: &Path, target: &Path) -> Self {
-        Self { dirs: source_dirs(wal, snap), target: target.join("member"), whole_state: Mutex::default() }
+        Self::of_dirs(SourceDir::at_paths(wal, snap), target)
+    }
+
+    fn of_dirs(dirs: [SourceDir; 2], target: &Path) -> Self {
+        Self { dirs, target: target.join("member"), whole_state: Mutex::default() }
     }
 
     /// Archives the waiting files, and returns the gap between archived segments, if there is one. Stops before a second gap,
@@ -192,12 +178,13 @@ impl ArchiveCopier {
                 self.copy_whole_state(dir, &target)?;
             }
 
-            let names = dir.names(&dir.held)?;
+            let held = dir.held()?;
+            let names = dir.names(&held)?;
             if names.is_empty() {
                 continue;
             }
 
-            create_subdirectory(&target)?;
+            let target = create_and_open(&target)?;
             let seq = |name: &String| parse_segment_name(name).map(|(seq, _)| seq);
             let mut newest = dir.names(&target)?.last().and_then(seq);
             for name in names {
@@ -206,14 +193,13 @@ impl ArchiveCopier {
                 if gap.is_some() && new_gap.is_some() {
                     return Ok(());
                 }
-                let source = dir.held.join(&name);
-                if link_or_copy(&source, &target, &name)? {
+                if link_or_copy(&held, &target, &name)? {
                     *gap = gap.or(new_gap.map(|(newest, next)| Gap(newest, next)));
                     newest = newest.max(next);
                 }
                 // Also necessary if the archive already had the file: an earlier attempt may have ended before this sync.
-                File::open(&target)?.sync_all()?;
-                remove(&source)?;
+                target.sync_dir()?;
+                remove(&held, &name)?;
             }
         }
         Ok(())
@@ -223,22 +209,24 @@ impl ArchiveCopier {
     /// would need all earlier ones, and none could expire.
     fn copy_whole_state(&self, dir: &SourceDir, target: &Path) -> io::Result<()> {
         let mut last = self.whole_state.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut newer = dir.names(&dir.own)?.into_iter().rev().take_while(|name| *name > *last);
-        let Some((reader, name)) = newer.find_map(|name| open_whole_state(&dir.own, &name).zip(Some(name))) else {
+        let own = dir.own()?;
+        let mut newer = dir.names(&own)?.into_iter().rev().take_while(|name| *name > *last);
+        let Some((reader, name)) = newer.find_map(|name| open_whole_state(&own, &name).zip(Some(name))) else {
             return Ok(());
         };
 
-        if open_whole_state(target, &name).is_none() && reader.verify().is_ok() {
-            create_subdirectory(target)?;
-            let partial = target.join(format!("whole{TEMPORARY_SUFFIX}"));
-            remove(&partial)?;
+        let is_archived = FsMedium::open(target).is_ok_and(|target| open_whole_state(&target, &name).is_some());
+        if !is_archived && reader.verify().is_ok() {
+            let target = create_and_open(target)?;
+            let partial = format!("whole{TEMPORARY_SUFFIX}");
+            remove(&target, &partial)?;
 
             // The reader keeps the content, even if the member removes the file during a slow copy.
-            let copy = || snapshot::copy_file(reader.file(), &FsFile::new(create_file(&partial)?));
-            fs::hard_link(dir.own.join(&name), &partial).or_else(|_| copy()).inspect_err(|_| drop(remove(&partial)))?;
+            let copy = |_| snapshot::copy_file(reader.file(), &create_anew(&target, &partial)?);
+            own.link_into(&name, &target, &partial).or_else(copy).inspect_err(|_| drop(remove(&target, &partial)))?;
 
-            fs::rename(&partial, target.join(&name))?;
-            File::open(target)?.sync_all()?;
+            target.rename(&partial, &name)?;
+            target.sync_dir()?;
         }
 
         *last = name;
@@ -246,58 +234,65 @@ impl ArchiveCopier {
     }
 }
 
-fn open_whole_state(directory: &Path, name: &str) -> Option<LayerReader<FsFile>> {
-    let reader = LayerReader::open(&FsMedium::open(directory).ok()?, name).ok()?;
+fn create_and_open(directory: &Path) -> io::Result<FsMedium> {
+    create_subdirectory(directory)?;
+    FsMedium::open(directory)
+}
+
+fn create_anew(directory: &FsMedium, name: &str) -> io::Result<FsFile> {
+    remove(directory, name)?;
+    directory.create(name)
+}
+
+fn open_whole_state(directory: &FsMedium, name: &str) -> Option<LayerReader<FsFile>> {
+    let reader = LayerReader::open(directory, name).ok()?;
     reader.meta().base.is_none().then_some(reader)
 }
 
-/// Links a file into a directory, or copies it if links are impossible. Returns false if the directory already has the file, or
-/// if the source was removed meanwhile.
-fn link_or_copy(source: &Path, directory: &Path, name: &str) -> io::Result<bool> {
-    let target = directory.join(name);
-    if target.exists() {
+/// Links a file into `target`, or copies it if links are impossible. Returns false if `target` already has the file, or if the
+/// file was removed from `source` meanwhile.
+fn link_or_copy(source: &FsMedium, target: &FsMedium, name: &str) -> io::Result<bool> {
+    if target.contains(name) {
         return Ok(false);
     }
-    match fs::hard_link(source, &target) {
+    match source.link_into(name, target, name) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => Ok(false),
-        Err(_) => copy(source, &target),
+        Err(_) => copy(source, target, name),
         Ok(()) => Ok(true),
     }
 }
 
-fn copy(source: &Path, target: &Path) -> io::Result<bool> {
-    let mut partial = target.as_os_str().to_owned();
-    partial.push(TEMPORARY_SUFFIX);
-    let partial = PathBuf::from(partial);
-    let is_snapshot = source.file_name().and_then(|name| parse_snapshot_name(name.to_str()?)).is_some();
-    let copied = File::open(source).and_then(|mut from| {
+fn copy(source: &FsMedium, target: &FsMedium, name: &str) -> io::Result<bool> {
+    let partial = format!("{name}{TEMPORARY_SUFFIX}");
+    let copied = source.open(name, Access::Read).and_then(|from| {
         // The copy isn't checked, so it must not come from pages that were read while the log wrote them.
-        FsFile::new(from.try_clone()?).forget_cache();
-        let mut to = create_file(&partial)?;
-        match io::copy(&mut from, &mut to) {
+        from.forget_cache();
+        let to = create_anew(target, &partial)?;
+        match io::copy(&mut from.as_file(), &mut to.as_file()) {
             // A damaged value must not keep this snapshot and all later ones out of the archive.
-            Err(error) if is_snapshot && snapshot::is_bad_sector(&error) => {
-                snapshot::copy_file(&FsFile::new(from), &FsFile::new(create_file(&partial)?))
+            Err(error) if parse_snapshot_name(name).is_some() && snapshot::is_bad_sector(&error) => {
+                snapshot::copy_file(&from, &create_anew(target, &partial)?)
             }
-            copied => copied.and_then(|_| to.sync_all()),
+            copied => copied.and_then(|_| to.as_file().sync_all()),
         }
     });
 
     // If the source was removed during the copy, the member may have recycled the file for another segment, and the copy may
     // have parts of both segments.
-    if !source.exists() {
-        drop(fs::remove_file(&partial));
+    if !source.contains(name) {
+        drop(target.remove(&partial));
         return Ok(false);
     }
 
     // On a full disk, the incomplete copy would leave no space for the log.
-    copied.inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    fs::rename(&partial, target)?;
+    copied.inspect_err(|_| drop(target.remove(&partial)))?;
+    target.rename(&partial, name)?;
     Ok(true)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
@@ -345,10 +340,11 @@ mod tests {
     fn copies_are_private() {
         use std::os::unix::fs::PermissionsExt;
         let root = tempfile::tempdir().unwrap();
-        let (source, target) = (root.path().join("source"), root.path().join("target"));
+        let (source, target) = (root.path().join("file"), root.path().join("archive/file"));
         fs::write(&source, "keys").unwrap();
         fs::set_permissions(&source, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(copy(&source, &target).unwrap());
+        let archive = create_and_open(&root.path().join("archive")).unwrap();
+        assert!(copy(&FsMedium::open(root.path()).unwrap(), &archive, "file").unwrap());
         assert_eq!(
             (fs::read_to_string(&target).unwrap().as_str(), target.metadata().unwrap().mode() & 0o777),
             ("keys", 0o600)

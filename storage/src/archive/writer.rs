@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::pieces::{self, Piece};
-use super::{ArchiveCopier, Gap, ID_NAME, SET_ASIDE_PREFIX, expiry, remove};
+use super::{ArchiveCopier, Gap, ID_NAME, SET_ASIDE_PREFIX, SourceDir, expiry, remove};
 use crate::dir::datadir::LOCK_NAME;
 use crate::dir::ownership::{create_file, create_subdirectory};
 use crate::ids::{MemberId, RaftIndex, SegmentSeq, UnixNanos};
@@ -52,7 +52,17 @@ impl ArchiveWriter {
     /// `wal` and `snap` are the directories of the member.
     #[must_use]
     pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity) -> Self {
-        let copier = ArchiveCopier::new(wal, snap, target);
+        Self::of_copier(ArchiveCopier::new(wal, snap, target), identity)
+    }
+
+    /// The archive of a running member, which is copied from the directories that the member has open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_member(wal: &FsMedium, snap: &FsMedium, target: &Path, identity: Identity) -> Self {
+        Self::of_copier(ArchiveCopier::of_dirs(SourceDir::of_member(wal, snap), target), identity)
+    }
+
+    fn of_copier(copier: ArchiveCopier, identity: Identity) -> Self {
         Self { wal: copier.target.join("wal"), snap: copier.target.join("snap"), copier, identity }
     }
 
@@ -144,12 +154,12 @@ impl ArchiveWriter {
         }
 
         let source = &self.copier.dirs[0];
-        let newest = source.names(&source.own)?.last().and_then(|name| parse_segment_name(name));
+        let newest = source.names(&source.own()?)?.last().and_then(|name| parse_segment_name(name));
         if newest.is_some_and(|(newest, _)| newest < seq || (newest == seq && is_sealed)) {
             return Ok(false);
         }
 
-        let Some((path, file)) = self.open_segment(seq)? else { return Ok(true) };
+        let Some((directory, segment, file)) = self.open_segment(seq)? else { return Ok(true) };
         for (offset, bytes) in samples {
             let own = read_vec(&file, offset, bytes.len())?;
             if own == bytes {
@@ -161,7 +171,7 @@ impl ArchiveWriter {
             let is_in_hole = |at: usize| holes.iter().any(|hole| hole.contains(&(offset + at as u64)));
             let differs = (0..bytes.len()).any(|at| own.get(at) != Some(&bytes[at]) && !is_in_hole(at));
             // A file that has lost its name may have become another segment.
-            if differs && path.exists() {
+            if differs && directory.contains(&segment) {
                 return Ok(false);
             }
         }
@@ -185,21 +195,21 @@ impl ArchiveWriter {
             frames.pass(&frame);
         }
 
-        if let Some((_, successor)) = self.open_segment(seq.next())? {
+        if let Some((_, _, successor)) = self.open_segment(seq.next())? {
             holes.extend(open(successor)?.map(|next| frames.offset()..next.header().prev_end));
         }
         Ok(holes)
     }
 
-    /// Opens a segment that the member has, or that waits for the archive.
-    fn open_segment(&self, seq: SegmentSeq) -> io::Result<Option<(PathBuf, FsFile)>> {
+    /// Opens a segment that the member has, or that waits for the archive. Also returns its directory and its name.
+    fn open_segment(&self, seq: SegmentSeq) -> io::Result<Option<(FsMedium, String, FsFile)>> {
         let source = &self.copier.dirs[0];
-        for directory in [&source.own, &source.held] {
-            let path = source.names(directory)?.iter().find(|name| is_segment(name, seq)).map(|it| directory.join(it));
-            if let Some(path) = path
-                && let Some(file) = unless_missing(File::open(&path))?
+        for directory in [source.own(), source.held()] {
+            let directory = directory?;
+            if let Some(name) = source.names(&directory)?.into_iter().find(|name| is_segment(name, seq))
+                && let Some(file) = unless_missing(directory.open(&name, Access::Read))?
             {
-                return Ok(Some((path, FsFile::new(file))));
+                return Ok(Some((directory, name, file)));
             }
         }
         Ok(None)
@@ -212,15 +222,13 @@ impl ArchiveWriter {
             report(gap);
         }
 
-        let source = &self.copier.dirs[0];
-        let sealed = source.names(&self.wal)?.pop();
+        let archive = FsMedium::open(&self.wal)?;
+        let sealed = self.copier.dirs[0].names(&archive)?.pop();
         if sealed.as_deref().and_then(parse_segment_name).is_some_and(|(sealed, _)| sealed >= seq) {
             return Ok(true);
         }
-        let Some((path, file)) = self.open_segment(seq)? else { return Ok(false) };
-        let segment = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let Some((directory, segment, file)) = self.open_segment(seq)? else { return Ok(false) };
 
-        let archive = FsMedium::open(&self.wal)?;
         let names = archive.list()?;
         if let Some(piece) = pieces::next(&names, &segment, end) {
             let bytes = piece.to - piece.from;
@@ -228,7 +236,7 @@ impl ArchiveWriter {
             let copied = publish(&self.wal, &piece.name(), |copy| {
                 // `io::copy` could let the copy share blocks to which the log still writes.
                 let is_whole = pieces::copy_range(&file, piece.from..piece.to, copy, 0)? == bytes;
-                if is_whole && path.exists() { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+                if is_whole && directory.contains(&segment) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
             });
             if unless_missing(copied)?.is_none() {
                 return Ok(false);
@@ -252,7 +260,8 @@ impl ArchiveWriter {
     /// Removes the `outdated` pieces, and replaces the set by those that other files include now. The time between two calls lets
     /// a program that lists the directory find either a piece or its replacement.
     pub fn remove_outdated(&self, outdated: &mut BTreeSet<String>) -> io::Result<()> {
-        let names = FsMedium::open(&self.wal)?.list()?;
+        let archive = FsMedium::open(&self.wal)?;
+        let names = archive.list()?;
         let pieces: Vec<_> = names.iter().filter_map(|name| Piece::parse(name)).collect();
         let segments: BTreeSet<_> = pieces.iter().map(|piece| &piece.segment).collect();
         let unsealed = segments.into_iter().filter(|segment| !self.wal.join(segment).exists());
@@ -260,14 +269,14 @@ impl ArchiveWriter {
 
         let found = pieces.iter().filter(|piece| !needed.contains(piece)).map(Piece::name).collect();
         let earlier = std::mem::replace(outdated, found);
-        earlier.intersection(outdated).try_for_each(|name| remove(&self.wal.join(name)))
+        earlier.intersection(outdated).try_for_each(|name| remove(&archive, name))
     }
 
     /// Whether the archive is on the disk of the member's log, and on that of its snapshots.
     #[doc(hidden)]
     pub fn shared_disks(&self) -> io::Result<[bool; 2]> {
         let archive = FsMedium::open(&self.wal)?;
-        let [wal, snap] = self.copier.dirs.each_ref().map(|dir| archive.shares_disk(&FsMedium::open(&dir.own)?));
+        let [wal, snap] = self.copier.dirs.each_ref().map(|dir| archive.shares_disk(&dir.own()?));
         Ok([wal?, snap?])
     }
 

@@ -279,6 +279,28 @@ impl FsMedium {
         Ok(Self::of_directory((self.path().join(name), directory.into()), false))
     }
 
+    /// Opens a directory that exists inside this one. The result shares nothing with `self`.
+    pub(crate) fn open_inside(&self, name: &str) -> io::Result<Self> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let directory = rustix::fs::openat(self.dir(), name, flags, Mode::empty())?;
+        Ok(Self::of_directory((self.path().join(name), directory), false))
+    }
+
+    /// The size of a file of this directory, unless the file has another name.
+    pub(crate) fn unshared_bytes(&self, name: &str) -> u64 {
+        let found = rustix::fs::statat(self.dir(), name, AtFlags::empty()).ok();
+        found.filter(|found| found.st_nlink == 1).map_or(0, |found| found.st_size.cast_unsigned())
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        rustix::fs::statat(self.dir(), name, AtFlags::empty()).is_ok()
+    }
+
+    /// Gives a file a second name in another directory.
+    pub(crate) fn link_into(&self, name: &str, target: &Self, new_name: &str) -> io::Result<()> {
+        Ok(rustix::fs::linkat(self.dir(), name, target.dir(), new_name, AtFlags::empty())?)
+    }
+
     /// Moves a file or a directory into another directory.
     pub(crate) fn move_into(&self, name: &str, target: &Self) -> io::Result<()> {
         Ok(rustix::fs::renameat(self.dir(), name, target.dir(), name)?)
@@ -324,7 +346,7 @@ impl FsMedium {
         readers
     }
 
-    fn stored_names(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn stored_names(&self) -> io::Result<Vec<String>> {
         names_in(self.dir())
     }
 
@@ -534,6 +556,10 @@ pub struct FsFile {
 }
 
 impl FsFile {
+    pub(crate) fn as_file(&self) -> &File {
+        &self.file
+    }
+
     /// The `f_type` of the file system.
     fn file_system(&self) -> io::Result<i64> {
         Ok(rustix::fs::fstatfs(&*self.file)?.f_type as i64)
