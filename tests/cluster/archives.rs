@@ -90,6 +90,26 @@ fn a_member_below_a_late_volume_archives_its_own_log() {
 }
 
 #[test]
+fn a_member_that_starts_alone_on_an_empty_disk_does_not_report_its_earlier_archive() {
+    let (mut cluster, archive) = archiving(&[]);
+    cluster.stop(2);
+    fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
+
+    // No member answers, so this one begins the log of a new cluster. Its stop tries to complete the archive.
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.spawn(2, &cluster.initial(&cluster.all()), &[]);
+    cluster.wait_for_log(2, "bootstrapping cluster");
+    cluster.wait_for_log(2, "added peer");
+    cluster.stop(2);
+    let log = cluster.log(2);
+    assert!(!log.contains(NOT_CONTINUED) && log.contains("nothing was archived"), "{log}");
+
+    (0..2).for_each(|member| cluster.restart(member));
+    start(&mut cluster, 2);
+    assert_archive_is_replaced(cluster, &archive);
+}
+
+#[test]
 fn a_member_continues_to_archive_if_the_disk_comes_after_its_rejoin() {
     let (mut cluster, archive) = archiving(&[]);
     cluster.stop(2);

@@ -5,6 +5,7 @@
 //! gives it up. After a gap, the archive continues with the member's own snapshots, which still wait with all their layers.
 //!
 //! A member only writes to the archive of its own log. It sets another archive aside if it is that log's successor ([`is_successor`]).
+//! Otherwise it reports that archive when it has caught up, because until then a rejoin may replace its own log.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,6 +40,16 @@ const EXPIRIES_PER_RETENTION: u32 = 24;
 /// How long a stop waits for the archive. Kubernetes kills a process after 30 seconds.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
 
+/// The result of copying the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LogCopy {
+    /// The archive has all frames that were durable when the copy began.
+    Complete,
+    Incomplete,
+    /// The archive has another log, and the member hasn't caught up.
+    Postponed,
+}
+
 /// Keeps the archive up to date, if there is one. `retention` is `None` if no files expire.
 pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
     let Some(archive) = &member.disk.archive else { return };
@@ -46,7 +57,7 @@ pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
         loop {
             let (begun, time) = (clock::monotonic(), clock::now());
             let is_current = is_current(&member).await;
-            if update_log(&member, archive).await && is_current {
+            if update_log(&member, archive).await == LogCopy::Complete && is_current {
                 *lock(&archive.complete_at) = begun;
                 // A snapshot that still waits may be the only one from which the log can be replayed.
                 if archive.pending() == 0 {
@@ -78,16 +89,28 @@ pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
 /// Completes the archive of a member that stops, and whose log is durable.
 pub async fn complete(member: &LocalMember) {
     let Some(archive) = &member.disk.archive else { return };
-    let copied = async { update_log(member, archive).await && update_snapshots(archive).await };
+    let copied = async {
+        match update_log(member, archive).await {
+            LogCopy::Complete if !update_snapshots(archive).await => LogCopy::Incomplete,
+            copied => copied,
+        }
+    };
     let timeout = async {
         Timer::new(STOP_PATIENCE).await;
-        false
+        LogCopy::Incomplete
     };
-    if !or(copied, timeout).await {
-        tracing::error!(
+
+    match or(copied, timeout).await {
+        LogCopy::Complete => {}
+        LogCopy::Incomplete => tracing::error!(
             "the archive {} is incomplete; keep the data directory, from which the next start completes it",
             archive.path
-        );
+        ),
+        LogCopy::Postponed => tracing::warn!(
+            "nothing was archived, because {} has another log, and this member hasn't caught up; keep the archive and the \
+             data directory",
+            archive.path
+        ),
     }
 }
 
@@ -100,8 +123,7 @@ async fn is_current(member: &LocalMember) -> bool {
     read.is_ready()
 }
 
-/// Returns whether the archive has all frames that were durable at the call.
-async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> bool {
+async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> LogCopy {
     *lock(&archive.has_room) = member.disk.log.borrow().has_room_for_archive();
     let (end, own) = (member.disk.log.borrow().wal().synced_end(), Arc::clone(archive));
     let removed = archive.may_set_aside.load(Ordering::Relaxed).then(|| removed_members(member)).flatten();
@@ -139,14 +161,13 @@ pub struct LogOrigin {
     pub has_joined: bool,
 }
 
-/// Whether a member takes the place of the one that has written `other`. `None` if that depends on the `removed` members, which
-/// aren't known yet.
-fn is_successor(other: OtherLog, origin: LogOrigin, removed: Option<&[MemberId]>) -> Option<bool> {
+/// Whether a member takes the place of the one that has written `other`.
+fn is_successor(other: OtherLog, origin: LogOrigin, removed: &[MemberId]) -> bool {
     match other {
         // A cluster that is founded again by mistake has the same IDs, too. Its members leave the only copy of the data alone.
-        OtherLog::SameMember => Some(origin.replaces_earlier || origin.has_joined),
-        OtherLog::Peer(owner) => removed.map(|removed| removed.contains(&owner)),
-        OtherLog::Unrelated => Some(origin.replaces_earlier),
+        OtherLog::SameMember => origin.replaces_earlier || origin.has_joined,
+        OtherLog::Peer(owner) => removed.contains(&owner),
+        OtherLog::Unrelated => origin.replaces_earlier,
     }
 }
 
@@ -251,8 +272,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Returns whether the archive has the log up to `end`. `removed` is the result of [`removed_members`].
-    fn copy_log(&self, end: (SegmentSeq, u64), removed: Option<&[MemberId]>) -> bool {
+    /// Copies the log up to `end`. `removed` is the result of [`removed_members`].
+    fn copy_log(&self, end: (SegmentSeq, u64), removed: Option<&[MemberId]>) -> LogCopy {
         let mut report_gap = |Gap(newest, next)| {
             tracing::error!(
                 "the archive {} lacks the segments between {newest} and {next}, which were deleted before they were copied",
@@ -263,18 +284,19 @@ impl Archive {
         };
         let copied = self.claim(removed).and_then(|is_claimed| {
             if !is_claimed {
-                return Ok(false);
+                return Ok(LogCopy::Postponed);
             }
 
             // This comes first, because it makes room on a full disk.
             self.remove_outdated()?;
             self.check_room()?;
-            Ok(self.try_hold() && self.writer.copy_log(end, &mut report_gap)?)
+            let is_complete = self.try_hold() && self.writer.copy_log(end, &mut report_gap)?;
+            Ok(if is_complete { LogCopy::Complete } else { LogCopy::Incomplete })
         });
 
         // Updates the number of waiting files.
         self.hold();
-        self.report(&self.log_error, copied) == Some(true)
+        self.report(&self.log_error, copied).unwrap_or(LogCopy::Incomplete)
     }
 
     /// Returns false while it is unknown whether this member may replace the archive.
@@ -283,10 +305,11 @@ impl Archive {
         if self.may_set_aside.load(Ordering::Relaxed)
             && let Some(other) = self.writer.other_log()?
         {
-            let Some(is_successor) = is_successor(other, self.origin, removed) else { return Ok(false) };
-            if is_successor {
+            if is_successor(other, self.origin, removed.unwrap_or_default()) {
                 let aside = self.writer.set_aside(&new_id)?;
                 tracing::warn!("moved the archive of an earlier log to {}, where it doesn't expire", aside.display());
+            } else if removed.is_none() {
+                return Ok(false);
             }
             self.may_set_aside.store(false, Ordering::Relaxed);
         }
@@ -406,7 +429,8 @@ mod tests {
         let logged = Arc::new(AtomicU64::new(0));
         tracing::subscriber::with_default(MessageCounter(Arc::clone(&logged)), || {
             for _ in 0..3 {
-                assert!(!archive.copy_log((SegmentSeq::new(2), 0), None) && !archive.copy_snapshots());
+                assert_eq!(archive.copy_log((SegmentSeq::new(2), 0), None), LogCopy::Incomplete);
+                assert!(!archive.copy_snapshots());
             }
         });
         assert_eq!(logged.load(Ordering::Relaxed), 2, "one message for each disk");

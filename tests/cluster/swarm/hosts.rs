@@ -17,7 +17,7 @@ use ringd_testkit::{Client, HttpResponse, Links, Server, installed_path, metric,
 use super::clients::Clients;
 use super::logs::{FollowedLog, Log};
 use super::plan::{Plan, Profile};
-use super::record::{Cause, Record};
+use super::record::Record;
 use super::relay::Relay;
 use super::steps::Needs;
 use crate::cluster::common::{SIGKILL, SIGTERM};
@@ -307,9 +307,7 @@ impl Hosts {
             self.record.check_output(Some(member), &process.output);
         }
 
-        if std::mem::take(&mut self.hosts[member].has_served) {
-            self.record.causes.remove(&(Cause::OldDirectory, member));
-        }
+        self.hosts[member].has_served = false;
     }
 
     /// Waits until the entries that a member has written so far can't be lost to the checker.

@@ -38,7 +38,7 @@ impl Operator {
     pub fn mount_late(&mut self) -> Option<()> {
         self.wait_for_data(&self.hosts.members());
         let member = self.lose_data(|operator, member| operator.hosts.hosts[member].program == Program::Ringd)?;
-        self.hosts.record.causes.extend([(Cause::OldDirectory, member), (Cause::LateMount, member)]);
+        self.hosts.record.causes.insert((Cause::LateMount, member));
         self.move_aside(member);
         self.end(|fault| matches!(fault, Fault::Down(down) if *down == member));
 
@@ -115,7 +115,6 @@ impl Operator {
             self.lose_data(|_, other| other == member)?;
         }
 
-        self.hosts.record.causes.insert((Cause::OldDirectory, member));
         for directory in self.hosts.directories(member) {
             remove(&directory);
             rename(&directory.with_extension(OLD), &directory);

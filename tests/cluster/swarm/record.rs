@@ -18,8 +18,6 @@ const DEFECTS: [&str; 4] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     Removal,
-    /// Ends with the first process that serves, which has replaced the directory.
-    OldDirectory,
     /// A mount has covered the directory of a running process.
     LateMount,
     FullDisk,
@@ -28,11 +26,6 @@ pub enum Cause {
 /// The errors that each cause explains. Any other error fails the round.
 const EXPLAINED: &[(Cause, &str)] = &[
     (Cause::Removal, "the member has been permanently removed from the cluster"),
-    // A new member doesn't touch the archive of its predecessor until it has caught up.
-    (Cause::Removal, "is incomplete; keep the data directory"),
-    // An old directory doesn't touch the archive of its successor, and only other members can tell that it is old.
-    (Cause::OldDirectory, "it has a log that this member doesn't continue"),
-    (Cause::OldDirectory, "is incomplete; keep the data directory"),
     (Cause::LateMount, "no longer leads to the files that this member has open"),
     (Cause::FullDisk, "writes are rejected before the log runs out of space"),
     (Cause::FullDisk, "there is only disk space for snapshots of"),
