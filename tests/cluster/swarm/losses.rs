@@ -92,7 +92,11 @@ impl Operator {
 
     /// Flips a bit that a member needs in each of its segments, or in each snapshot.
     pub fn damage_disk(&mut self) -> Option<()> {
-        let member = self.lose_data(|operator, member| !operator.hosts.hosts[member].was_damaged)?;
+        let member = self.lose_data(|operator, member| {
+            let host = &operator.hosts.hosts[member];
+            // With hundreds of damaged snapshots, 0.5.0 reads for minutes before it rejoins.
+            host.program == Program::Ringd && !host.was_damaged
+        })?;
         self.hosts.hosts[member].was_damaged = true;
 
         let member_dir = self.hosts.data_dir(member).join("member");
