@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringd_input::{pem, why_no_pem};
-use ringd_storage::dir::ownership::{create_file, create_subdirectory};
 use ringd_trust::{DIRECT_HTTP_1, Trust};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -29,12 +28,11 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ALL_VERSIONS, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
-use time::OffsetDateTime;
 
 use super::expiry::{DateProblem, Validity};
-use super::own_certificate;
 use super::verify::{CertificateRules, RuleVerifier, VerifiedChains};
 use super::worker::HandshakeWorker;
+use super::{own_certificate, self_signed};
 use crate::config::tls::{TlsSettings, TlsVersions};
 use crate::config::url::Url;
 use crate::shell::host::messages::{self, LogLimit};
@@ -43,8 +41,6 @@ use crate::wire::certificate::revoked_serials;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The unit of `--self-signed-cert-validity`.
-const YEAR_SECONDS: u64 = 365 * 86_400;
 /// The name of the protocol in ALPN.
 const HTTP_1: &[u8] = b"http/1.1";
 /// Preferred, as in etcd, because all APIs are available over HTTP/2, but gRPC isn't available over HTTP/1.1.
@@ -98,10 +94,8 @@ impl TlsContext {
     ) -> Result<Self, String> {
         let mut settings = settings.clone();
         if let Some(dir) = settings.auto.as_deref().filter(|_| settings.cert.is_none() && settings.key.is_none()) {
-            let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
-            if !(cert.exists() && key.exists()) || has_expired(&cert) {
-                make_certificate(dir, hosts, settings.auto_years).map_err(|why| format!("{}: {why}", dir.display()))?;
-            }
+            let (cert, key) = self_signed::provide(dir, hosts, settings.auto_years)
+                .map_err(|why| format!("{}: {why}", dir.display()))?;
             (settings.cert, settings.key) = (Some(cert), Some(key));
         } else {
             settings.auto = None;
@@ -489,41 +483,6 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("open {}: {}", path.display(), messages::why(&error)))
 }
 
-/// Whether a generated certificate has expired.
-fn has_expired(cert: &Path) -> bool {
-    let now = clock::now().get() / 1_000_000_000;
-    let found = certificates(cert).ok();
-    found.and_then(|found| ringd_trust::validity(found.first()?)).is_some_and(|(_, until)| until < now)
-}
-
-/// Writes a self-signed certificate for `hosts`. Only the current user can read the key.
-fn make_certificate(dir: &Path, hosts: Vec<String>, years: Option<u64>) -> Result<(), String> {
-    // With rcgen's default of P-384, the signatures of a handshake would take several times as long.
-    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
-    let mut params = rcgen::CertificateParams::new(hosts).map_err(|error| error.to_string())?;
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, "ringd");
-    if let Some(years) = years {
-        // The default validity of rcgen, until the year 4096, is the upper limit.
-        let seconds = (clock::now().get() / 1_000_000_000).saturating_add(years.saturating_mul(YEAR_SECONDS));
-        let end = i64::try_from(seconds).ok().and_then(|end| OffsetDateTime::from_unix_timestamp(end).ok());
-        params.not_after = end.map_or(params.not_after, |end| end.min(params.not_after));
-    }
-    params.extended_key_usages =
-        vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth, rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
-    let write = || {
-        create_subdirectory(dir)?;
-        let put = |name: &str, text: String| {
-            let mut file = create_file(&dir.join(name))?;
-            io::Write::write_all(&mut file, text.as_bytes())?;
-            file.sync_all()
-        };
-        put("key.pem", key.serialize_pem())?;
-        put("cert.pem", certificate.pem())
-    };
-    write().map_err(|error: io::Error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
@@ -541,34 +500,5 @@ mod tests {
         assert_eq!(stamp(&settings), before);
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o640)).unwrap();
         assert_ne!(stamp(&settings), before);
-    }
-
-    #[test]
-    fn generated_keys_use_p256() {
-        let dir = tempfile::tempdir().unwrap();
-        make_certificate(dir.path(), vec!["localhost".to_owned()], None).unwrap();
-
-        let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(dir.path().join("key.pem")).unwrap()).unwrap();
-        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
-    }
-
-    #[test]
-    fn generated_certificates_have_the_configured_validity() {
-        let dir = tempfile::tempdir().unwrap();
-        let now = clock::now().get() / 1_000_000_000;
-        let made = |years| {
-            make_certificate(dir.path(), vec!["localhost".to_owned()], years).unwrap();
-            let cert = dir.path().join("cert.pem");
-            assert!(!has_expired(&cert));
-            ringd_trust::validity(&certificates(&cert).unwrap()[0]).unwrap().1
-        };
-        assert!((now + 2 * YEAR_SECONDS..now + 2 * YEAR_SECONDS + 600).contains(&made(Some(2))));
-        let endless = made(None);
-        assert!(endless > now + 1000 * YEAR_SECONDS && made(Some(u64::MAX)) == endless);
-        let key = rcgen::KeyPair::generate().unwrap();
-        let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
-        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-        std::fs::write(dir.path().join("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        assert!(has_expired(&dir.path().join("cert.pem")));
     }
 }
